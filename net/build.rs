@@ -1,5 +1,5 @@
-//! Generates the gRPC stubs from the descriptor set that `quorate-proto` embeds. No message is generated here: every
-//! type is `quorate-proto`'s, by path.
+//! Generates the gRPC stubs from the descriptor set that `quorate-proto` embeds. The stubs use the
+//! message types of `quorate-proto`; no message types are generated here.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -9,7 +9,8 @@ use std::fs;
 use prost::Message;
 use tonic_prost_build::FileDescriptorSet;
 
-/// Where `quorate-proto` wrote its descriptors; cargo passes it on since that crate sets `links`.
+/// Environment variable with the path of the descriptor set. Cargo passes it to this script because
+/// `quorate-proto` sets `links`.
 const DESCRIPTOR: &str = "DEP_QUORATE_PROTO_DESCRIPTOR";
 
 fn main() -> Result<(), Box<dyn Error>> {

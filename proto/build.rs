@@ -1,6 +1,9 @@
-//! Compiles `proto/**/*.proto` three times over: into Rust messages for this crate, into what `src/read.rs` must know of
-//! their fields, and into one descriptor set that this crate embeds and that `net`'s build script reads (as
-//! `DEP_QUORATE_PROTO_DESCRIPTOR`) to generate its service stubs.
+//! Compiles `proto/**/*.proto` into three outputs:
+//!
+//! - Rust message types for this crate.
+//! - Field metadata for the fallback decoder in `src/read.rs`.
+//! - A descriptor set, which this crate embeds. `net`'s build script reads it through
+//!   `DEP_QUORATE_PROTO_DESCRIPTOR` to generate the service stubs.
 
 use std::env;
 use std::error::Error;
@@ -13,7 +16,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 const ROOT: &str = "proto";
 
-/// Files that no other file imports; the rest follow from these.
+/// The files that no other file imports. All other files are reached through their imports.
 const ROOT_FILES: [&str; 9] = [
     "etcdserverpb/cluster.proto",
     "etcdserverpb/replicated.proto",
@@ -47,7 +50,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             .flat_map(|message| &mut message.field)
         {
             if let Some(name) = field.name.as_mut() {
-                // Field names are not on the wire. Left alone, `peerURLs` would become `peer_ur_ls`.
+                // prost would turn `peerURLs` into `peer_ur_ls`. Renaming is safe, because the wire
+                // format has no field names.
                 *name = name.replace("URLs", "_urls");
             }
         }
@@ -59,12 +63,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// One implementation of `read::Fields` for each message.
+/// Generates an implementation of `read::Fields` for each message.
 fn generate_field_impls(descriptors: &FileDescriptorSet) -> Result<String, fmt::Error> {
     let mut code = String::new();
     for file in &descriptors.file {
         for message in &file.message_type {
-            assert!(message.nested_type.is_empty(), "no message holds a type");
+            assert!(
+                message.nested_type.is_empty(),
+                "nested message types are not supported"
+            );
             let path = format!("crate::{}", file.package());
             write_message(&mut code, &path, message)?;
         }
@@ -109,7 +116,7 @@ fn write_message(code: &mut String, path: &str, message: &DescriptorProto) -> fm
     writeln!(code, "}}")
 }
 
-/// What stands on the wire for a field.
+/// Returns the name of the `read::Wire` variant that describes a field's encoding.
 fn wire_kind(field: &FieldDescriptorProto) -> &'static str {
     let is_list = field.label() == Label::Repeated;
     match field.r#type() {
@@ -125,7 +132,7 @@ fn wire_kind(field: &FieldDescriptorProto) -> &'static str {
     }
 }
 
-/// The code that merges a field of a message type.
+/// Generates the expression that merges a message-typed field.
 fn merge_expression(path: &str, message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let name = snake_case(field.name());
     if let Some(oneof) = field.oneof_index {
@@ -150,7 +157,7 @@ fn merge_expression(path: &str, message: &DescriptorProto, field: &FieldDescript
     }
 }
 
-/// `RequestOp` to `request_op`, as prost names fields, and the module of a message's types.
+/// Converts `RequestOp` to `request_op`, as prost does for field and module names.
 fn snake_case(name: &str) -> String {
     let mut snake_case = String::new();
     for letter in name.chars() {
@@ -162,7 +169,7 @@ fn snake_case(name: &str) -> String {
     snake_case
 }
 
-/// `request_txn` to `RequestTxn`.
+/// Converts `request_txn` to `RequestTxn`.
 fn camel_case(name: &str) -> String {
     let mut words = String::new();
     for word in name.split('_') {
@@ -173,7 +180,7 @@ fn camel_case(name: &str) -> String {
     words
 }
 
-/// `HashKVRequest` to `HashKvRequest`, as prost names types.
+/// Converts `HashKVRequest` to `HashKvRequest`, as prost does for type names.
 fn type_name(name: &str) -> String {
     let letters: Vec<char> = name.chars().collect();
     let is_capital = |index: usize| {

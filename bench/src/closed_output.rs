@@ -1,15 +1,16 @@
-//! The end of the program when nobody reads its output any more, as after `| head`: quiet, as that of other programs.
+//! Exits quietly on a broken stdout pipe, as in `quorate-bench ... | head`.
 //!
-//! `println!` panics then. That is as well: servers that were started are ended on the way out, which a signal would not do.
+//! `println!` panics on a broken pipe, and this module silences that panic. Unwinding is preferable
+//! to dying from SIGPIPE, because destructors kill the server processes that were started.
 
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
 
-/// How shells show it.
+/// The exit code that shells report for a process killed by SIGPIPE.
 const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 
-/// Runs the program.
+/// Runs `main`, and turns a panic caused by a broken stdout pipe into a silent exit.
 pub(crate) fn exit_quietly_on_broken_pipe(main: impl FnOnce() -> ExitCode) -> ExitCode {
     let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
@@ -24,7 +25,7 @@ pub(crate) fn exit_quietly_on_broken_pipe(main: impl FnOnce() -> ExitCode) -> Ex
     }
 }
 
-/// Whether it is `println!` that has panicked, since its pipe is closed.
+/// Whether the panic came from `println!` writing to a closed pipe.
 fn is_closed_output(panic: &(dyn Any + Send)) -> bool {
     let message = panic.downcast_ref::<String>();
     message.is_some_and(|message| {

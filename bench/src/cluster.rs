@@ -1,4 +1,5 @@
-//! Members as processes, with etcd's classic flags, and everything that may happen to a process.
+//! Runs a local cluster as child processes with etcd's flags, and kills, pauses or restarts its
+//! members.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -21,12 +22,12 @@ struct Member {
     process: Process,
 }
 
-/// What makes a member's command line.
+/// The settings from which a member's command line is built.
 struct LaunchConfig<'a> {
     binary: &'a Path,
     directory: &'a Path,
     extra: &'a [String],
-    /// `new` or `existing`.
+    /// The value of `--initial-cluster-state`: `new` or `existing`.
     state: &'a str,
 }
 
@@ -60,7 +61,8 @@ impl Member {
 }
 
 impl Cluster {
-    /// A new cluster in `directory`, not yet started. `extra` goes to every member's command line.
+    /// Configures a cluster in `directory` without starting it. `extra` is appended to every
+    /// member's command line.
     pub(crate) fn new(
         binary: &Path,
         directory: &Path,
@@ -91,16 +93,18 @@ impl Cluster {
         })
     }
 
-    /// Has all members run by a command from their next start on.
+    /// Runs every member under a wrapper command, such as `strace`, from its next start.
     pub(crate) fn set_wrapper(&mut self, command: &[String]) {
         for member in &mut self.members {
             member.process.wrap_with(command);
         }
     }
 
-    /// Has a member serve clients by TLS, too, from its next start on. Returns where. Its certificate lies in `directory`,
-    /// where it is made unless it is there: servers that are compared have the same one, since the kind of key decides what
-    /// a handshake costs.
+    /// Adds a TLS client listener to a member from its next start, and returns the listener's
+    /// address.
+    ///
+    /// The certificate is created in `directory` unless it already exists. Servers that are
+    /// compared share one certificate, because the key type determines the cost of a handshake.
     pub(crate) fn add_tls(
         &mut self,
         number: usize,
@@ -112,7 +116,7 @@ impl Cluster {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
         let member = &mut self.members[number];
         let urls = format!("{},https://{address}", member.client_url);
-        // A flag that is given again counts instead of the one before.
+        // A repeated flag overrides its earlier value.
         member.process.add_arguments([
             format!("--cert-file={}", pair.cert_file),
             format!("--key-file={}", pair.key_file),
@@ -121,7 +125,8 @@ impl Cluster {
         Ok(address)
     }
 
-    /// One more place, of a member that has been added under this peer URL. Not yet started.
+    /// Configures, without starting it, the process of a member that `MemberAdd` has registered
+    /// under `peer_url`. Returns the member's index.
     pub(crate) fn add_member(
         &mut self,
         binary: &Path,
@@ -149,7 +154,7 @@ impl Cluster {
         Ok(number)
     }
 
-    /// The last place is given up, its process killed.
+    /// Kills the last member's process and removes it from the list.
     pub(crate) fn remove_last_member(&mut self) {
         self.members.pop();
     }
@@ -169,23 +174,23 @@ impl Cluster {
         self.members[number].process.start()
     }
 
-    /// The process of a member, if it runs.
+    /// Returns a member's process ID, if the member is running.
     pub(crate) fn process_id(&self, number: usize) -> Option<u32> {
         self.members[number].process.id()
     }
 
-    /// `kill -9`, and waits until the process is gone.
+    /// Sends SIGKILL to a member and waits for it to exit.
     pub(crate) fn kill(&mut self, number: usize) {
         self.members[number].process.kill();
     }
 
-    /// SIGSTOP or SIGCONT.
+    /// Pauses a member with SIGSTOP, or resumes it with SIGCONT.
     pub(crate) fn pause(&mut self, number: usize, pause: bool) {
         let signal = if pause { "-STOP" } else { "-CONT" };
         self.members[number].process.signal(signal);
     }
 
-    /// A member that ended without being killed: its number and the end of its log.
+    /// Returns the index and last log lines of a member that exited without being killed, if any.
     pub(crate) fn exited_member(&mut self) -> Option<(usize, String)> {
         let mut members = self.members.iter_mut().enumerate();
         members.find_map(|(number, member)| {
@@ -195,8 +200,10 @@ impl Cluster {
     }
 }
 
-/// Ports that are free now, below those that the system gives to outgoing connections: a member that is away keeps its
-/// port. They are all held until the last is found, so they differ.
+/// Returns `count` distinct ports that are currently free.
+///
+/// The ports are below the kernel's ephemeral range, so an outgoing connection cannot take the port
+/// of a member that is down.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     let mut random = rand::rng();
     let mut listeners = Vec::new();

@@ -1,7 +1,8 @@
-//! What the machine leaves to any server.
+//! Baseline benchmark: the lowest put latency that any server could reach on this machine.
 //!
-//! The server here is one thread that reads a request, writes it over zeros, syncs, and sends it back to its client and to the
-//! watchers: no HTTP/2, no consensus, no store.
+//! The server under test is a single thread that reads a request, writes it to a preallocated file,
+//! calls fdatasync, and echoes the request to the client and the watchers. It has no HTTP/2,
+//! consensus or store.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -19,11 +20,11 @@ use crate::kubernetes::Spread;
 use crate::quantile::quantile_ms;
 use crate::stalls::Stalls;
 
-/// As long as the heartbeat of a node.
+/// The size of a Kubernetes node heartbeat.
 const REQUEST_BYTES: usize = 300;
-/// As many as the API servers of `kubernetes`.
+/// Matches the number of API servers in the `kubernetes` benchmark.
 const WATCHERS: usize = 3;
-/// The file is written round and round.
+/// The size of the file. Writes wrap around when they reach this offset.
 const WAL_BYTES: u64 = 4 << 20;
 
 const LABELS: [&str; 7] = [
@@ -36,7 +37,7 @@ const LABELS: [&str; 7] = [
     "all cores busy: longest stall, ms",
 ];
 
-/// Where and for how long.
+/// Options of the `floor` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Directory on the disk that you want to measure.
@@ -50,7 +51,7 @@ pub(crate) struct Options {
     rounds: u32,
 }
 
-/// Measures and prints.
+/// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let directory = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     let fail = |error: io::Error| format!("{}: {error}", directory.display());
@@ -92,7 +93,7 @@ fn round(wal: &mut Wal, time: Duration) -> io::Result<[f64; LABELS.len()]> {
     ])
 }
 
-/// A file that was filled with zeros, as a segment of the log is.
+/// A zero-filled file that emulates a preallocated WAL segment.
 struct Wal {
     file: File,
     written: u64,
@@ -101,7 +102,8 @@ struct Wal {
 impl Wal {
     fn create(directory: &Path) -> io::Result<Self> {
         let mut file = tempfile::tempfile_in(directory)?;
-        // A block at a time: a sync writes as much as the system's cache holds in one piece.
+        // Write one block at a time. Larger writes create large folios in the page cache, and a
+        // sync writes back a whole folio.
         for _ in 0..=WAL_BYTES / 4096 {
             file.write_all(&[0; 4096])?;
         }
@@ -116,7 +118,8 @@ impl Wal {
     }
 }
 
-/// How long it took each time: one after the other, or so many in a second.
+/// Calls `work` repeatedly for `time` and returns each call's latency. Calls run back to back
+/// unless `per_second` sets a rate.
 fn repeat(
     time: Duration,
     per_second: Option<u32>,
@@ -135,7 +138,7 @@ fn repeat(
     Ok(times)
 }
 
-/// How long each put took, and how many cores the server did.
+/// Sends puts to the minimal server. Returns their latencies and the server's CPU usage in cores.
 fn put(
     wal: &mut Wal,
     time: Duration,
@@ -155,12 +158,12 @@ fn put(
             client.write_all(&bytes)?;
             client.read_exact(&mut bytes)
         });
-        let cores = server.join().expect("no panic")?;
+        let cores = server.join().expect("the server thread does not panic")?;
         Ok((times?, cores))
     })
 }
 
-/// Both ends of a new one.
+/// Returns the client and server ends of a new loopback connection.
 fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let client = TcpStream::connect(listener.local_addr()?)?;
@@ -170,7 +173,7 @@ fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
     Ok((client, accepted))
 }
 
-/// Until the client goes; gives how many cores that took.
+/// Serves puts until the client disconnects. Returns this thread's average CPU usage in cores.
 fn serve(wal: &mut Wal, mut client: TcpStream, watchers: Vec<TcpStream>) -> io::Result<f64> {
     let (started, cpu) = (Instant::now(), thread_cpu_seconds());
     let mut bytes = [0; REQUEST_BYTES];
@@ -207,12 +210,12 @@ mod tests {
 
     #[test]
     fn every_counted_put_is_written_to_the_file() {
-        let mut wal = Wal::create(&std::env::temp_dir()).expect("there is room");
+        let mut wal = Wal::create(&std::env::temp_dir()).unwrap();
         let time = Duration::from_millis(20);
-        let (puts, _) = put(&mut wal, time, Some(500), WATCHERS).expect("nothing fails");
+        let (puts, _) = put(&mut wal, time, Some(500), WATCHERS).unwrap();
         assert!((1..=11).contains(&puts.len()), "{}", puts.len());
         let mut bytes = vec![0; puts.len() * REQUEST_BYTES + 1];
-        wal.file.read_exact_at(&mut bytes, 0).expect("it is long");
+        wal.file.read_exact_at(&mut bytes, 0).unwrap();
         assert_eq!(bytes.pop(), Some(0));
         assert!(bytes.iter().all(|byte| *byte == 1));
     }

@@ -1,8 +1,9 @@
-//! HTTP/2 as a well-behaved gRPC client speaks it, at almost no cost: frames are made by hand, one thread drives one
-//! connection with blocking reads and one write per read.
+//! A minimal, blocking HTTP/2 gRPC client for load generation with very low CPU overhead.
 //!
-//! It knows as much as a server needs to see: preface, settings, windows, pings. It sends headers without touching the
-//! compression table. Of the answers it knows the messages and the ends of streams; gRPC sends no message with an error.
+//! One thread drives one connection, with one write per read. The client implements only the parts
+//! of HTTP/2 that servers require: preface, settings, flow control and pings. It does not use the
+//! HPACK dynamic table and does not decode response headers. Callers recognize a gRPC error as a
+//! stream that ends without a message.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read, Write};
@@ -27,61 +28,65 @@ const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// The code with which a client gives a call up.
+/// The `RST_STREAM` error code with which a client cancels a call.
 const CANCEL: u32 = 8;
-/// The longest frame that every server takes.
+/// The largest frame payload that every HTTP/2 server must accept.
 const FRAME_MAX: usize = 1 << 14;
-/// The largest window there is. Each stream gets it once; one that is alone gets it back and may bring more.
+/// The largest flow control window that HTTP/2 allows, and the initial receive window of every
+/// stream. A stream's window is replenished only if its data arrives without other streams in
+/// between.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
-/// What a server takes on a connection before it has said more.
+/// The size of a connection's flow control window before any `WINDOW_UPDATE`.
 const DEFAULT_WINDOW: u32 = 65_535;
-/// Windows are given back in steps of this size.
+/// The number of bytes to receive before sending a `WINDOW_UPDATE`.
 const WINDOW_STEP: u32 = 1 << 29;
-/// Stream numbers end here; a run is shorter.
+/// Upper bound on stream IDs. No benchmark runs long enough to reach it.
 const STREAM_MAX: u32 = (1 << 31) - 2;
-/// No answer takes longer.
+/// The longest time to wait for data from the server.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The header block of a method's calls.
+/// The HPACK-encoded request headers of a gRPC method.
 pub(crate) struct Method(Vec<u8>);
 
-/// What has come on a stream.
+/// A message or end-of-stream notification received on a stream.
 pub(crate) struct Event {
     pub(crate) stream: u32,
     pub(crate) kind: EventKind,
 }
 
 pub(crate) enum EventKind {
-    /// Empty on a connection that does not keep messages, and then once for each frame of it.
+    /// A response message. If the connection discards messages, the payload is empty and the event
+    /// occurs once per DATA frame.
     Message(Bytes),
     End,
 }
 
-/// One connection.
+/// An HTTP/2 connection to a gRPC server.
 pub(crate) struct Connection {
     socket: TcpStream,
     authority: String,
     keeps_messages: bool,
     out: Vec<u8>,
-    /// Room for a message.
+    /// Reusable buffer for encoding a message.
     scratch: Vec<u8>,
     next_stream: u32,
-    /// What the server still takes.
+    /// The bytes left in the connection's send window.
     send_window: i64,
-    /// Messages that it does not take yet, with their streams and whether they are the last ones there.
+    /// Messages that wait for flow control, as (stream ID, message, whether it ends the stream).
     blocked: VecDeque<(u32, Vec<u8>, bool)>,
-    /// What was received since the window was last given back.
+    /// Bytes received since the connection's last `WINDOW_UPDATE`.
     received: u32,
-    /// The stream that the last bytes came on, and how many in a row.
+    /// The stream that last received data, and how many consecutive bytes it has received.
     last_stream: (u32, u32),
-    /// Messages of which a part has come, by stream.
+    /// Partially received messages, by stream ID.
     partial: HashMap<u32, Vec<u8>>,
     buffer: Vec<u8>,
     filled: usize,
 }
 
 impl Connection {
-    /// Connects. Who only counts answers need not have them kept.
+    /// Connects to `address`. With `keeps_messages` set to false, response payloads are discarded,
+    /// which suits callers that only count responses.
     pub(crate) fn open(address: &str, keeps_messages: bool) -> io::Result<Self> {
         let socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
@@ -105,12 +110,12 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Calls of a method, each with the same metadata.
+    /// Encodes the request headers for calls to `path` with the given gRPC metadata.
     pub(crate) fn method(&self, path: &str, metadata: &[(&str, &str)]) -> Method {
         let mut block = vec![0x83, 0x86]; // :method POST, :scheme http
         let mut literal = |name: &[u8], value: &str| {
             block.extend_from_slice(name);
-            block.push(u8::try_from(value.len()).expect("a short value"));
+            block.push(u8::try_from(value.len()).expect("header values are short"));
             block.extend_from_slice(value.as_bytes());
         };
         literal(&[0x04], path);
@@ -118,36 +123,41 @@ impl Connection {
         literal(&[0x0f, 0x10], "application/grpc");
         literal(&[0x00, 2, b't', b'e'], "trailers");
         for (name, value) in metadata {
-            let length = u8::try_from(name.len()).expect("a short name");
+            let length = u8::try_from(name.len()).expect("header names are short");
             literal(&[&[0x00, length], name.as_bytes()].concat(), value);
         }
         Method(block)
     }
 
-    /// Begins a stream on which messages follow.
+    /// Opens a stream for `method` and returns its ID.
     pub(crate) fn open_stream(&mut self, method: &Method) -> u32 {
         let stream = self.next_stream;
-        assert!(stream < STREAM_MAX, "a run opens fewer streams");
+        assert!(stream < STREAM_MAX, "the connection ran out of stream IDs");
         self.next_stream += 2;
         self.frame(HEADERS, END_HEADERS, stream, &method.0);
         stream
     }
 
-    /// A call with a single request, which `encode` appends to what it is given.
+    /// Queues a call with a single request and returns its stream ID. `encode` appends the request
+    /// to the given buffer.
     pub(crate) fn call(&mut self, method: &Method, encode: impl FnOnce(&mut Vec<u8>)) -> u32 {
         let stream = self.open_stream(method);
         self.send(stream, encode, true);
         stream
     }
 
-    /// Sends a message on a stream that was begun.
+    /// Queues a message on an open stream. `is_final` closes the sending side of the stream.
     pub(crate) fn send(&mut self, stream: u32, encode: impl FnOnce(&mut Vec<u8>), is_last: bool) {
         let mut message = std::mem::take(&mut self.scratch);
         message.clear();
         message.extend_from_slice(&[0; MESSAGE_HEADER_BYTES]);
         encode(&mut message);
-        let length = u32::try_from(message.len() - MESSAGE_HEADER_BYTES).expect("a short message");
-        assert!(length < DEFAULT_WINDOW / 2, "any server takes it at once");
+        let length = u32::try_from(message.len() - MESSAGE_HEADER_BYTES)
+            .expect("the message length fits in a u32");
+        assert!(
+            length < DEFAULT_WINDOW / 2,
+            "a message must fit in half of the default flow control window"
+        );
         message[1..MESSAGE_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
         if self.blocked.is_empty() && self.has_window(&message) {
             self.send_frames(stream, &message, is_last);
@@ -157,18 +167,20 @@ impl Connection {
         self.scratch = message;
     }
 
-    /// Gives a stream up.
+    /// Cancels a stream with `RST_STREAM`.
     pub(crate) fn cancel(&mut self, stream: u32) {
         self.frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes());
         self.partial.remove(&stream);
     }
 
-    /// Whether another request would leave at once.
+    /// Whether flow control would let another request be sent immediately.
     pub(crate) fn has_capacity(&self) -> bool {
         self.blocked.is_empty() && self.send_window > 1 << 14
     }
 
-    /// Sends what is to be sent, and appends what has come. Waits for something until then, or as long as patience lasts.
+    /// Writes all queued frames, then reads once and appends the received events to `events`.
+    ///
+    /// The read waits until `until`. Without that deadline, it fails after [`READ_TIMEOUT`].
     pub(crate) fn exchange(
         &mut self,
         until: Option<Instant>,
@@ -204,7 +216,7 @@ impl Connection {
     }
 
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        let length = u32::try_from(payload.len()).expect("a short frame");
+        let length = u32::try_from(payload.len()).expect("the frame length fits in a u32");
         self.out.extend_from_slice(&length.to_be_bytes()[1..]);
         self.out.extend_from_slice(&[kind, flags]);
         self.out.extend_from_slice(&stream.to_be_bytes());
@@ -238,7 +250,8 @@ impl Connection {
     }
 
     fn send_frames(&mut self, stream: u32, message: &[u8], is_last: bool) {
-        self.send_window -= i64::try_from(message.len()).expect("a short message");
+        self.send_window -=
+            i64::try_from(message.len()).expect("the message length fits in an i64");
         let mut frames = message.chunks(FRAME_MAX).peekable();
         while let Some(frame) = frames.next() {
             let ends = is_last && frames.peek().is_none();
@@ -246,7 +259,7 @@ impl Connection {
         }
     }
 
-    /// Takes all whole frames; returns how many bytes they were.
+    /// Handles every complete frame in `bytes`, and returns the number of bytes consumed.
     fn parse_frames(&mut self, bytes: &[u8], events: &mut Vec<Event>) -> io::Result<usize> {
         let mut at = 0;
         while let Some(header) = bytes.get(at..at + FRAME_HEADER_BYTES) {
@@ -256,7 +269,8 @@ impl Connection {
             else {
                 break;
             };
-            let stream = u32::from_be_bytes(header[5..9].try_into().expect("four bytes"));
+            let stream =
+                u32::from_be_bytes(header[5..9].try_into().expect("the slice has four bytes"));
             self.on_frame(header[3], header[4], stream & WINDOW_MAX, payload, events)?;
             at += FRAME_HEADER_BYTES + length;
         }
@@ -273,7 +287,10 @@ impl Connection {
     ) -> io::Result<()> {
         match kind {
             DATA => {
-                self.replenish_window(stream, u32::try_from(payload.len()).expect("a frame"));
+                self.replenish_window(
+                    stream,
+                    u32::try_from(payload.len()).expect("the frame length fits in a u32"),
+                );
                 if self.keeps_messages {
                     self.reassemble_messages(stream, payload, events);
                 } else if payload.len() >= MESSAGE_HEADER_BYTES {
@@ -322,7 +339,8 @@ impl Connection {
         }
     }
 
-    /// Messages may begin and end anywhere in frames.
+    /// Extracts gRPC messages from a DATA payload. Message boundaries are independent of frame
+    /// boundaries.
     fn reassemble_messages(&mut self, stream: u32, mut rest: &[u8], events: &mut Vec<Event>) {
         let mut buffered = self.partial.remove(&stream).unwrap_or_default();
         while !rest.is_empty() {
@@ -330,7 +348,7 @@ impl Connection {
             let Some(length) = buffered.get(1..MESSAGE_HEADER_BYTES) else {
                 break;
             };
-            let length = u32::from_be_bytes(length.try_into().expect("four bytes"));
+            let length = u32::from_be_bytes(length.try_into().expect("the slice has four bytes"));
             let end = MESSAGE_HEADER_BYTES + length as usize;
             buffered.reserve_exact(end - buffered.len());
             fill_to(end, &mut buffered, &mut rest);
@@ -350,7 +368,7 @@ impl Connection {
     }
 }
 
-/// Moves bytes over until there are so many, or none are left.
+/// Moves bytes from `rest` to `buffered` until `buffered` holds `length` bytes or `rest` is empty.
 fn fill_to(length: usize, buffered: &mut Vec<u8>, rest: &mut &[u8]) {
     let count = length.saturating_sub(buffered.len()).min(rest.len());
     let (moved, left) = rest.split_at(count);
@@ -364,11 +382,11 @@ mod tests {
 
     use super::*;
 
-    /// A connection to nobody: what comes is given to it by hand.
+    /// Opens a connection to a listener that never responds. Tests inject frames directly.
     fn connection() -> (TcpListener, Connection) {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("it has one").to_string();
-        let connection = Connection::open(&address, true).expect("it listens");
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let connection = Connection::open(&address, true).unwrap();
         (listener, connection)
     }
 
@@ -395,9 +413,7 @@ mod tests {
                 let (_listener, mut connection) = connection();
                 let mut events = Vec::new();
                 for frame in [&stream[..first], &stream[first..second], &stream[second..]] {
-                    connection
-                        .on_frame(DATA, 0, 1, frame, &mut events)
-                        .expect("a frame");
+                    connection.on_frame(DATA, 0, 1, frame, &mut events).unwrap();
                 }
                 assert_eq!(messages(&events), [&b"abc"[..], b"", b"d"]);
             }
@@ -429,16 +445,20 @@ mod tests {
         for _ in 0..4 {
             connection.call(&method, |out| out.extend_from_slice(&value));
         }
-        assert_eq!(connection.blocked.len(), 1, "three are below 65,535 bytes");
+        assert_eq!(
+            connection.blocked.len(),
+            1,
+            "only three messages fit in the default window"
+        );
         assert!(!connection.has_capacity());
         connection.out.clear();
         let mut events = Vec::new();
         let step = 30_000u32.to_be_bytes();
         connection
             .on_frame(WINDOW_UPDATE, 0, 0, &step, &mut events)
-            .expect("a frame");
+            .unwrap();
         assert!(connection.blocked.is_empty());
-        // Two frames of stream 7, the second of which ends it.
+        // The output holds two DATA frames for stream 7, and the second ends the stream.
         assert_eq!(connection.out[3..9], [DATA, 0, 0, 0, 0, 7]);
         let second = FRAME_HEADER_BYTES + FRAME_MAX;
         assert_eq!(

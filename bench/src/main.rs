@@ -1,11 +1,15 @@
-//! `quorate-bench`: Quorate beside a real etcd.
+//! `quorate-bench`: benchmarks, conformance tests and fault tests that run real Quorate and etcd
+//! processes.
 //!
-//! Everything here drives two servers with the same requests and compares: what they answer (`differential`), how
-//! fast they do it (`compare`), what is left after crashes (`kill`), after a whole life of a cluster (`lifecycle`) and
-//! after a move from one to the other (`migrate`), what hostile clients do to them (`hostile`) and
-//! what they permit to which user (`auth-matrix`), what a byte costs them (`memory`), what one greedy client costs the
-//! others (`greedy`), and how long a put waits beside long work (`pauses`). The other server is the measure;
-//! only `kubernetes` also expects numbers. `floor` shows what the machine leaves to any server.
+//! Most subcommands send the same requests to both servers and use etcd as the baseline:
+//!
+//! - Conformance: `differential`, `encodings` and `auth-matrix` compare responses.
+//! - Performance: `compare`, `upkeep`, `memory`, `kubernetes`, `greedy` and `pauses` compare
+//!   throughput, latency and resource use. Only `kubernetes` also has numeric targets.
+//! - Fault tolerance: `kill`, `lifecycle` and `migrate` check client histories across crashes and
+//!   membership changes, and `hostile` sends abusive traffic.
+//!
+//! `floor` measures the lowest latency that any server could reach on this machine.
 
 mod closed_output;
 mod cluster;

@@ -1,8 +1,9 @@
-//! Percentiles of times.
+//! Latency percentiles.
 
 use std::time::Duration;
 
-/// The least time within which at least this part of all was done, in milliseconds; that of nothing is 0.
+/// Returns the nearest-rank `quantile` (0 to 1) of `times` in milliseconds, or 0 if `times` is
+/// empty.
 pub(crate) fn quantile_ms(times: impl Iterator<Item = Duration>, quantile: f64) -> f64 {
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();

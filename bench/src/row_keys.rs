@@ -4,7 +4,7 @@
 
 use serde::Serializer;
 
-/// Parts of the labels of `compare` and `upkeep`, with their spelling in JSON.
+/// Substrings of the row labels of `compare` and `upkeep`, as (table text, JSON text).
 const COMPARE: &[(&str, &str)] = &[
     ("time to load", "load of"),
     ("after loading", "after the load"),
@@ -22,7 +22,7 @@ const COMPARE: &[(&str, &str)] = &[
     ("during backups", "while backups are taken"),
 ];
 
-/// The labels of `kubernetes`, with their spelling in JSON.
+/// Row labels of the `kubernetes` benchmark, as (table text, JSON text).
 const KUBERNETES: &[(&str, &str)] = &[
     (
         "drop in write throughput during compaction",

@@ -1,11 +1,13 @@
-//! Which core a thread runs on, and before whom: servers and clients of a measurement are kept apart by it.
+//! CPU affinity and thread priority, which keep the clients and servers of a benchmark from
+//! disturbing each other.
 
 use std::process::{Command, Stdio};
 
 use rustix::process::setpriority_process;
 use rustix::thread::{CpuSet, gettid, sched_setaffinity};
 
-/// Keeps this thread, and all threads and processes that it starts from now on, on one core.
+/// Pins the calling thread to one CPU core. Threads and processes that it starts later inherit the
+/// affinity.
 pub(crate) fn pin_to_core(core: usize) -> Result<(), String> {
     let mut cores = CpuSet::new();
     if core >= CpuSet::MAX_CPU {
@@ -16,8 +18,8 @@ pub(crate) fn pin_to_core(core: usize) -> Result<(), String> {
         .map_err(|error| format!("cannot pin a thread to CPU core {core}: {error}"))
 }
 
-/// Gives this thread the largest share of its core: what it measures is then how long a server takes to answer, not how long
-/// its own client waits for the core that both are on.
+/// Gives the calling thread the highest priority (nice -20), so that measured latencies do not
+/// include the client's wait for a CPU that it shares with the server.
 pub(crate) fn raise_priority() {
     const MIN_NICE: i32 = -20;
     if let Err(error) = setpriority_process(None, MIN_NICE) {
@@ -28,8 +30,11 @@ pub(crate) fn raise_priority() {
     }
 }
 
-/// For a thread with little to do: it also runs as soon as it is woken, where a large share still lets another one end its
-/// slice of time. Threads that it starts do not. Whether that was permitted.
+/// Switches the calling thread to `SCHED_FIFO`, and returns whether that was permitted.
+///
+/// The thread then runs as soon as it wakes, whereas a low nice value still lets another thread
+/// finish its time slice. Use this only for mostly idle threads. Child threads do not inherit the
+/// policy.
 pub(crate) fn set_realtime_priority() -> bool {
     let thread = gettid().as_raw_nonzero().to_string();
     let changed = Command::new("chrt")
@@ -39,7 +44,7 @@ pub(crate) fn set_realtime_priority() -> bool {
     changed.is_ok_and(|status| status.success())
 }
 
-/// Gives this thread, and the processes that it starts, what others leave of the cores.
+/// Gives the calling thread, and the processes that it starts, the lowest priority (nice 19).
 pub(crate) fn lower_priority() -> Result<(), String> {
     const MAX_NICE: i32 = 19;
     setpriority_process(None, MAX_NICE)

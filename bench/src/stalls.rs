@@ -1,7 +1,7 @@
-//! When the whole machine stood still, as a virtual one does that has used up what its host allows it.
+//! Detects system-wide stalls, such as a hypervisor throttling a virtual machine.
 //!
-//! On each core a thread that goes before all others wakes every millisecond. No server can keep it from that, so a time in
-//! which none of them woke is not the server's.
+//! A real-time thread on each core wakes every millisecond. A server cannot delay these threads, so
+//! an interval in which none of them woke is not the server's fault.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,15 +14,16 @@ use crate::scheduling::{pin_to_core, set_realtime_priority};
 
 const INTERVAL: Duration = Duration::from_millis(1);
 
-/// A thread that is so late has stood still.
+/// A wakeup that is later than this counts as a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(3);
 
-/// Times in their order, none of which overlap.
+/// Sorted, non-overlapping intervals during which the machine was stalled.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stalls(pub(crate) Vec<Range<Instant>>);
 
 impl Stalls {
-    /// Watches until it is over. Without the right to go before all others it knows of none.
+    /// Records stalls until `is_done` is set. Finds no stalls if real-time scheduling is not
+    /// permitted.
     pub(crate) fn record(is_done: &AtomicBool) -> Self {
         let allowed = sched_getaffinity(None).unwrap_or_default();
         let cores = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core));
@@ -30,7 +31,9 @@ impl Stalls {
             let threads =
                 cores.map(|core| scope.spawn(move || Self::record_on_core(core, is_done)));
             let threads: Vec<_> = threads.collect();
-            let per_core = threads.into_iter().map(|it| it.join().expect("no panic"));
+            let per_core = threads
+                .into_iter()
+                .map(|it| it.join().expect("the probe thread does not panic"));
             per_core.reduce(Self::intersect).unwrap_or_default()
         })
     }
@@ -54,7 +57,7 @@ impl Stalls {
         Self(shared.collect())
     }
 
-    /// Their parts that lie in this time.
+    /// Returns the stalls that overlap `time`, clipped to that interval.
     fn within(&self, time: &Range<Instant>) -> impl Iterator<Item = Range<Instant>> {
         let first = self.0.partition_point(|stall| stall.end <= time.start);
         let stalls = self.0[first..].iter();
@@ -62,13 +65,13 @@ impl Stalls {
         stalls.map(|stall| stall.start.max(time.start)..stall.end.min(time.end))
     }
 
-    /// The longest of them.
+    /// Returns the duration of the longest stall.
     pub(crate) fn longest(&self) -> Duration {
         let lengths = self.0.iter().map(|stall| stall.end - stall.start);
         lengths.max().unwrap_or_default()
     }
 
-    /// How much of this time the machine stood.
+    /// Returns the total time that the machine was stalled within the interval `time`.
     pub(crate) fn during(&self, time: &Range<Instant>) -> Duration {
         self.within(time).map(|stall| stall.end - stall.start).sum()
     }

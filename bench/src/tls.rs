@@ -1,6 +1,7 @@
-//! TLS as a client speaks it that believes any certificate: members under test show one that no authority has signed.
+//! A TLS client that skips certificate verification, because members under test use self-signed
+//! certificates.
 //!
-//! No session is resumed, so each handshake costs the server its full price.
+//! Sessions are never resumed, so the server performs a full handshake every time.
 
 use std::io;
 use std::sync::LazyLock;
@@ -13,11 +14,11 @@ static CLIENT: LazyLock<ClientTls> = LazyLock::new(|| {
         insecure_skip_verify: true,
         ..TlsInfo::default()
     };
-    let client = ClientTls::new(&info).expect("no file is named that could be missing");
+    let client = ClientTls::new(&info).expect("the TLS config refers to no files");
     client.with_alpn_protocols(&["h2"])
 });
 
-/// Shakes hands with any server.
+/// Performs a TLS handshake without verifying the server's certificate.
 pub(crate) async fn handshake<IO>(io: IO) -> io::Result<ClientStream<IO>>
 where
     IO: AsyncRead + AsyncWrite + Unpin,

@@ -1,14 +1,15 @@
-//! The program ends quietly when nobody reads what it prints.
+//! Tests that `quorate-bench` exits quietly when its stdout pipe is closed.
 
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 #[test]
 fn closed_stdout_exits_with_141_and_no_message() {
-    // An "attack" that connects to nobody else than this test, and then prints one line.
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it has one").to_string();
-    let (reader, writer) = std::io::pipe().expect("a pipe");
+    // `hostile-attack` is used because it prints without needing a server. It connects only to this
+    // test's listener.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-bench"))
         .args(["hostile-attack", "--name", "connections that say nothing"])
@@ -16,7 +17,7 @@ fn closed_stdout_exits_with_141_and_no_message() {
         .stdout(writer)
         .stderr(Stdio::piped())
         .output()
-        .expect("the binary runs");
+        .unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(output.status.code(), Some(141));
 }

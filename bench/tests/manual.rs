@@ -1,4 +1,4 @@
-//! What the manual and the checks say of `quorate-bench`, beside the binary.
+//! Tests that every `quorate-bench` subcommand mentioned in the docs and CI scripts exists.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,18 +14,15 @@ fn every_documented_subcommand_exists() {
         "docs/reference",
         "ci",
     ];
-    let pages = directories.map(|directory| root.join(directory).read_dir().expect("a folder"));
-    let pages = pages
-        .into_iter()
-        .flatten()
-        .map(|page| page.expect("a file").path());
+    let pages = directories.map(|directory| root.join(directory).read_dir().unwrap());
+    let pages = pages.into_iter().flatten().map(|page| page.unwrap().path());
     let mut named = BTreeSet::new();
     for page in pages
         .chain([root.join("README.md")])
         .filter(|page| page.is_file())
     {
         let Ok(text) = std::fs::read_to_string(&page) else {
-            continue; // A picture.
+            continue; // Skip binary files, such as images.
         };
         for after in text.split("quorate-bench").skip(1) {
             let after = after
@@ -49,7 +46,10 @@ fn every_documented_subcommand_exists() {
         let help = Command::new(env!("CARGO_BIN_EXE_quorate-bench"))
             .args([&command, "--help"])
             .output()
-            .expect("the binary runs");
-        assert!(help.status.success(), "there is no quorate-bench {command}");
+            .unwrap();
+        assert!(
+            help.status.success(),
+            "the docs mention `quorate-bench {command}`, which does not exist"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! What the fuzzers call, and what `tests/fuzz_seeds.rs` calls with the saved inputs.
+//! Fuzz targets, shared by the fuzzer binaries and by `tests/fuzz_seeds.rs`, which replays saved
+//! inputs.
 //!
-//! A target panics when a property does not hold; that it does not panic otherwise is the first property. Everything
-//! lies in memory, so that a run costs microseconds.
+//! A target panics when a property is violated, and the code under test must never panic. All files
+//! are in memory, so a run takes microseconds.
 
 #[path = "../tests/node/memory_disk.rs"]
 mod memory_disk;
@@ -20,11 +21,12 @@ use quorate_proto::{etcdserverpb, raftpb};
 
 use self::memory_disk::MemoryDisk;
 
-/// Recovers a log from arbitrary files. A log that is not refused makes sense, and can go on.
+/// Recovers a WAL from arbitrary segment files. A WAL that is accepted must be consistent and must
+/// accept a further append.
 ///
 /// ```text
 /// input = flags, then segments: first index, length u16, bytes
-/// flags   bit 0: make the checksums right, so that what the records say is reached
+/// flags   bit 0: fix the checksums, so that the fuzzer reaches the record contents
 /// ```
 pub(crate) fn wal_recover(input: &[u8]) {
     let Some((&flags, mut rest)) = input.split_first() else {
@@ -50,7 +52,7 @@ pub(crate) fn wal_recover(input: &[u8]) {
         let path = format!("member/wal/{sequence:016x}-{first:016x}.wal");
         let file = disk.create(&path, bytes.len() as u64);
         file.and_then(|mut file| file.write_at(0, &bytes))
-            .expect("memory takes everything");
+            .expect("the in-memory disk accepts every write");
     }
     let options = Options {
         segment_bytes: 1 << 14,
@@ -58,17 +60,17 @@ pub(crate) fn wal_recover(input: &[u8]) {
     };
     let mut recovered = match recover(disk.clone(), options.clone()) {
         Ok(recovered) => recovered,
-        Err(WalError::Disk(error)) => panic!("this disk does not fail: {error}"),
+        Err(WalError::Disk(error)) => panic!("the in-memory disk never fails: {error}"),
         Err(WalError::Absent(_) | WalError::Damaged(_)) => return,
     };
     let snapshot_index = recovered
         .snapshots
         .last()
-        .expect("a log begins at a snapshot")
+        .expect("a WAL starts with a snapshot record")
         .index;
     let mut expected = recovered.entries.clone();
     for (index, entry) in (snapshot_index.0..).skip(1).zip(&expected) {
-        assert_eq!(entry.index, index, "no gaps");
+        assert_eq!(entry.index, index, "recovered entries have a gap");
     }
     let last = recovered.wal.last_index();
     assert_eq!(
@@ -97,15 +99,20 @@ pub(crate) fn wal_recover(input: &[u8]) {
     recovered
         .wal
         .append(&write)
-        .expect("a recovered log goes on");
-    recovered.wal.sync().expect("this disk does not fail");
+        .expect("a recovered WAL accepts appends");
+    recovered
+        .wal
+        .sync()
+        .expect("the in-memory disk never fails");
     drop(recovered);
-    let reopened = recover(disk, options).expect("what was recovered and synced is recovered");
+    let reopened =
+        recover(disk, options).expect("a recovered and synced WAL can be recovered again");
     assert_eq!(reopened.entries, expected);
     assert_eq!(reopened.repair, None);
 }
 
-/// Reads an image. Whatever the bytes are, it ends, and what the checker passes is read without an error.
+/// Parses arbitrary bytes as a checkpoint. Parsing must terminate, a file that passes the integrity
+/// check must be readable, and its rows must survive a round trip.
 pub(crate) fn image(input: &[u8]) {
     let mut bytes = input.to_vec();
     fix_meta_checksums(&mut bytes);
@@ -116,20 +123,20 @@ pub(crate) fn image(input: &[u8]) {
         let walked = walk(&image.root(), 0);
         assert!(
             walked.is_ok() || image.check().is_err(),
-            "the checker passes what the reader refuses"
+            "the integrity check accepts a file that the reader rejects"
         );
         let Ok(loaded) = load(bytes) else { continue };
         let Ok(rows) = loaded.rows.collect::<Result<Vec<_>, _>>() else {
             continue;
         };
         let file = MemoryImage::default();
-        let (file, _) =
-            write_database(file, &loaded.contents, rows.iter().cloned()).expect("it was read");
-        let reloaded = load(file.0.into()).expect("we wrote it");
+        let (file, _) = write_database(file, &loaded.contents, rows.iter().cloned())
+            .expect("a loaded checkpoint can be written");
+        let reloaded = load(file.0.into()).expect("a rewritten checkpoint can be loaded");
         let reloaded_rows: Vec<_> = reloaded
             .rows
             .collect::<Result<_, _>>()
-            .expect("we wrote it");
+            .expect("the rows of a rewritten checkpoint are valid");
         assert_eq!(rows, reloaded_rows);
     }
 }
@@ -145,7 +152,7 @@ fn walk(bucket: &Bucket, depth: usize) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-/// Right checksums on the meta pages, so that the fuzzer gets beyond them.
+/// Fixes the checksums of both bbolt meta pages, so that the fuzzer reaches the data pages.
 fn fix_meta_checksums(bytes: &mut [u8]) {
     for page in [0, 4096] {
         let Some(meta) = bytes.get_mut(page + 16..page + 80) else {
@@ -160,7 +167,8 @@ fn fix_meta_checksums(bytes: &mut [u8]) {
     }
 }
 
-/// Decodes everything that lies in a log entry or comes from a peer. What decodes can be encoded and means the same.
+/// Decodes the input as each message type found in Raft entries and peer traffic. Every message
+/// that decodes must survive a round trip.
 pub(crate) fn raft_entry(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     if let Some(entry) = round_trip::<Entry>(bytes.clone()) {
@@ -179,13 +187,17 @@ pub(crate) fn raft_entry(input: &[u8]) {
 fn round_trip<M: Message + Default + PartialEq>(bytes: Bytes) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let encoded = Bytes::from(message.encode_to_vec());
-    let decoded = M::decode(encoded.clone()).expect("what was encoded decodes");
-    // By bytes: equal messages with a NaN in them are not equal.
-    assert!(encoded == decoded.encode_to_vec(), "another meaning");
+    let decoded = M::decode(encoded.clone()).expect("an encoded message can be decoded");
+    // Compare the encodings, because a message that contains NaN is not equal to itself.
+    assert!(
+        encoded == decoded.encode_to_vec(),
+        "the round trip changed the message"
+    );
     Some(message)
 }
 
-/// The frames of a segment, as far as they can be walked, with the checksums that a writer would have given them.
+/// Returns `segment` with a valid rolling CRC in each frame. Bytes from the first unparsable frame
+/// onward are copied unchanged.
 fn with_valid_checksums(segment: &[u8], checksum: &mut u32) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = segment;

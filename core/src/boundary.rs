@@ -1,9 +1,10 @@
-//! The two enums that tell the whole story of a member: what goes in, what comes out.
+//! The sans-IO interface between a node and its driver: the [`Input`] and [`Output`] enums.
 //!
-//! A driver (the server, the simulator) feeds [`Input`]s to `Node::handle`, calls `Node::flush` once per batch
-//! and carries out the [`Output`]s in order. It needs no knowledge of Raft to be correct: a message or a reply
-//! leaves `flush` only when everything that it depends on is durable, and the only promise a driver makes is
-//! that [`Input::Written`] comes after the write (and all before it) is on the disk.
+//! A driver (the server or the simulator) passes inputs to `Node::handle`, calls `Node::flush` once
+//! per batch and executes the outputs in order. The driver needs no knowledge of Raft, because
+//! `flush` releases a message or reply only after all state that it depends on is durable. The
+//! driver's only obligation is to report [`Input::Written`] after that write, and every earlier
+//! write, is on disk.
 
 use bytes::Bytes;
 use quorate_proto::raftpb;
@@ -19,216 +20,224 @@ pub use crate::request_ids::RequestIds;
 pub use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Revision, Term, Ticket, WriteNumber};
 
-/// What can happen to a member.
+/// An event that the driver passes to the node.
 #[derive(Debug)]
 pub enum Input {
-    /// Nothing but time has passed.
+    /// A timer wakeup, which only advances the node's clock.
     Wake,
-    /// A message from another member arrived.
+    /// A Raft message arrived from a peer.
     Receive {
         /// The sender.
         from: MemberId,
-        /// The message, decoded.
+        /// The decoded message.
         message: raftpb::Message,
     },
-    /// A client (or this member's own shell) wants something; answered exactly once with [`Output::Reply`].
+    /// A request from a client or from the local server. It gets exactly one [`Output::Reply`].
     Request {
-        /// Names the answer.
+        /// The ID that matches the reply to this request.
         ticket: Ticket,
-        /// What is wanted.
+        /// The requested operation.
         request: Request,
     },
     /// Every [`Output::Write`] up to this number is durable.
     Written(WriteNumber),
-    /// The answer to [`Output::ReadEntries`]: entries from `first` on, without gaps; empty if they are gone.
+    /// The result of [`Output::ReadEntries`]: contiguous entries starting at `first`, or none if
+    /// the WAL no longer has them.
     EntriesRead {
-        /// The index that was asked for.
+        /// The first requested index.
         first: Index,
-        /// The entries found, which may end before the asked range does.
+        /// The entries that were read, possibly fewer than requested.
         entries: Vec<raftpb::Entry>,
     },
-    /// The answer to [`Output::Checkpoint`]: the image at this index has replaced the previous one, durably, or
-    /// could not be made.
+    /// The result of [`Output::Checkpoint`]: the new checkpoint either failed or has durably
+    /// replaced the previous one.
     Checkpointed {
-        /// The applied index of the image.
+        /// The applied index of the checkpoint.
         index: Index,
-        /// Whether it is there.
+        /// Whether the checkpoint was written successfully.
         done: bool,
     },
-    /// A snapshot arrived: its message, and its image, which lies on the disk and was read. It is answered with
-    /// [`Output::Write`] that carries an [`Install`], or with [`Output::Discard`].
+    /// A snapshot arrived from a peer, and its file has been stored and loaded. The node responds
+    /// with an [`Output::Write`] that carries an [`Install`], or with [`Output::Discard`].
     SnapshotReceived {
         /// The sender.
         from: MemberId,
-        /// The message that came before the image.
+        /// The `MsgSnap` message that preceded the snapshot file.
         message: raftpb::Message,
-        /// The image.
+        /// The stored snapshot file and the state loaded from it.
         image: Box<ReceivedSnapshot>,
     },
-    /// The answer to [`Output::SendSnapshot`].
+    /// The result of [`Output::SendSnapshot`].
     SnapshotSent {
         /// The receiver.
         to: MemberId,
-        /// Whether the receiver has taken all of it.
+        /// Whether the receiver accepted the whole snapshot.
         done: bool,
     },
-    /// The answer to [`Output::GatherHashes`].
+    /// The result of [`Output::GatherHashes`].
     HashesGathered(GatheredHashes),
-    /// A message to this member could not be delivered.
+    /// A message to the given peer could not be delivered.
     Unreachable(MemberId),
-    /// The links to another member came up, or went down.
+    /// The connections to a peer came up or went down.
     PeerActivity {
-        /// The other member.
+        /// The peer.
         member: MemberId,
-        /// Whether they are up now.
+        /// Whether the peer is connected.
         is_active: bool,
     },
-    /// What the shell learned of another member's version (`X.Y.Z`); `None` when it cannot be reached.
+    /// The result of querying a peer's version.
     PeerVersion {
-        /// The other member.
+        /// The peer.
         member: MemberId,
-        /// Its server version.
+        /// The peer's server version (`X.Y.Z`), or `None` if the peer is unreachable.
         version: Option<String>,
     },
 }
 
-/// Hashes of the members' data, as far as they could be had.
+/// The key-value hashes that the driver collected for a corruption check.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GatheredHashes {
-    /// The number of the question.
+    /// The sequence number of the [`Output::GatherHashes`] request.
     pub number: u64,
-    /// This member's own, if it was asked for.
+    /// This member's own hash, if it was requested.
     pub own: Option<Result<MemberHash, RequestError>>,
-    /// What the others said; one for each that was asked.
+    /// One response for each peer that was queried.
     pub peers: Vec<PeerHash>,
 }
 
-/// What a client or the shell can ask of a node. Requests are legal by construction: the checks of
-/// [`crate::request`] have passed.
+/// An operation that a client or the local server requests from a node. It has already passed the
+/// validation in [`crate::request`].
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Put this encoded `InternalRaftRequest`, whose header id is the ticket, through the log; answered when
-    /// this member has applied it.
+    /// Proposes an encoded `InternalRaftRequest` whose header ID is the ticket. The reply is sent
+    /// once this member has applied the entry.
     Propose(Bytes),
-    /// Answered with [`Response::ReadReady`] when this member has applied everything that was committed in the
-    /// cluster when the request came: from then on a read of the view is linearizable.
+    /// Starts a linearizable read. The reply, [`Response::ReadReady`], is sent once this member has
+    /// applied every entry that was committed when the request arrived. The caller may then read
+    /// the store.
     ReadIndex,
-    /// Renew a lease: answered by the leader only, without the log, once it has confirmed that it still leads.
+    /// Renews a lease. Only the leader serves this, without a log entry, after a quorum has
+    /// confirmed its leadership.
     LeaseRenew(LeaseId),
-    /// Remaining time of a lease and, if asked, its keys: answered by the leader only.
+    /// Returns a lease's remaining TTL and optionally its keys. Only the leader serves this.
     LeaseTimeToLive {
         /// The lease.
         id: LeaseId,
-        /// Whether the attached keys are wanted.
+        /// Whether to include the attached keys.
         keys: bool,
     },
-    /// All leases.
+    /// Lists all leases.
     LeaseLeases,
-    /// Whether a user may touch a lease's keys, answered from what this member has applied: for the calls on leases
-    /// that do not go through the log.
+    /// Checks a user's access to a lease's keys against this member's applied state. Used for the
+    /// lease RPCs that bypass the Raft log.
     PermitLease {
         /// The user.
         who: Identity,
-        /// The lease; `None` is all of them.
+        /// The lease, or `None` for all leases.
         id: Option<LeaseId>,
-        /// Whether to write its keys rather than to read them.
+        /// Whether write permission is required instead of read permission.
         writes: bool,
     },
-    /// Change the members, one at a time; answered with [`Response::Members`] when this member has applied it.
+    /// Proposes a membership change; changes run one at a time. The reply, [`Response::Members`],
+    /// is sent once this member has applied it.
     ChangeMembers(MembersChange),
-    /// Hand leadership to a voter; with `None`, to the most up-to-date one (used at shutdown).
+    /// Transfers leadership to a voter. `None` selects the most up-to-date voter (used at
+    /// shutdown).
     TransferLeader(Option<MemberId>),
-    /// Write a checkpoint now and answer when it is durable (used at shutdown).
+    /// Writes a checkpoint immediately and replies once it is durable (used at shutdown).
     Checkpoint,
-    /// What a checkpoint of the state as it is now would hold, for a backup; nothing is written. Waits for a compaction
-    /// that is under way.
+    /// Captures the current state for a backup, without writing to disk. Waits for any compaction
+    /// in progress.
     Image,
 }
 
-/// What a member wants done, in this order.
+/// An action for the driver to execute. Outputs must be executed in order.
 #[derive(Debug)]
 pub enum Output {
-    /// Send a message; it is safe to do so now. It may be lost.
+    /// Send a Raft message. The state that it depends on is already durable. Delivery is best
+    /// effort.
     Send {
         /// The receiver.
         to: MemberId,
         /// The message; `from`, `to` and `term` are set.
         message: raftpb::Message,
     },
-    /// Send a snapshot: this message, then the checkpoint that is on the disk now (open it before the next
-    /// [`Output::Checkpoint`] is carried out); then [`Input::SnapshotSent`].
+    /// Send this message followed by the current checkpoint file, then report
+    /// [`Input::SnapshotSent`]. Open the file before executing the next [`Output::Checkpoint`].
     SendSnapshot {
         /// The receiver.
         to: MemberId,
-        /// The message; its snapshot has no data.
+        /// The `MsgSnap` message, which carries only the snapshot's metadata.
         message: raftpb::Message,
     },
-    /// Remove a received image that is not wanted.
+    /// Delete a received snapshot file that will not be installed.
     Discard(crate::checkpoint::Install),
-    /// Append to the log; then [`Input::Written`].
+    /// Append to the WAL, then report [`Input::Written`].
     Write(Write),
-    /// Read old entries of the log from the disk, from `first` to `last` inclusive, at most about `bytes_max`;
-    /// then [`Input::EntriesRead`].
+    /// Read the entries `first..=last` from the WAL, then report [`Input::EntriesRead`].
     ReadEntries {
-        /// The first wanted.
+        /// The index of the first entry to read.
         first: Index,
-        /// The last wanted.
+        /// The index of the last entry to read.
         last: Index,
-        /// Enough when reached.
+        /// A soft limit on the total size of the entries.
         bytes_max: u64,
     },
-    /// Write a checkpoint image of the state as it is now; then [`Input::Checkpointed`].
+    /// Write a checkpoint of the captured state, then report [`Input::Checkpointed`].
     Checkpoint(Box<crate::checkpoint::Job>),
-    /// Answer a request.
+    /// Reply to a request.
     Reply {
-        /// The request.
+        /// The ID of the request.
         ticket: Ticket,
-        /// The answer.
+        /// The response or error.
         result: Result<Response, RequestError>,
     },
-    /// The store has reached a new revision (or a new compact revision): let the watch hubs go on.
+    /// The store's revision or compact revision advanced. Wake the watch hubs.
     StoreAdvanced,
-    /// What the tokens of this member's shell are good for has changed. To be done before the replies of the same
-    /// flush are given.
+    /// Update the server's auth tokens. This must happen before any reply from the same flush is
+    /// sent.
     Token(TokenChange),
-    /// Ask these members for the hash of their data, through their peer ports, at this revision; without one, hash this
-    /// member's own at the newest revision first, and ask the others at that. Then [`Input::HashesGathered`].
+    /// Request key-value hashes from peers through their peer ports, then report
+    /// [`Input::HashesGathered`].
     GatherHashes {
-        /// Names the answer.
+        /// A sequence number that matches the result to this request.
         number: u64,
-        /// The revision; `None` if it follows from the own hash.
+        /// The revision to hash at. With `None`, hash the local store at its latest revision first
+        /// and query the peers at that revision.
         revision: Option<Revision>,
-        /// The members to ask.
+        /// The peers to query.
         peers: Vec<MemberId>,
     },
-    /// Members were compared, and this is worth a line in the log.
+    /// A corruption check produced findings that should be logged.
     Compared(Vec<Finding>),
-    /// The set of other members or their addresses changed: connect to exactly these.
+    /// The set of peers or their URLs changed. Connect to exactly these peers.
     Peers(Vec<Peer>),
-    /// This member must end; the reason is for the log. Nothing comes after it.
+    /// Log this reason and shut the member down. No output follows.
     Stop(String),
 }
 
-/// One addition to the log. The WAL writes them in order; what comes after a write that failed is never written.
+/// One append to the WAL. Writes are executed in order, and none is executed after a failed one.
 #[derive(Clone, Debug, Default)]
 pub struct Write {
-    /// Counts from 1.
+    /// The write's sequence number, starting at 1.
     pub number: WriteNumber,
-    /// Entries to append; the first may overwrite a tail.
+    /// Entries to append. They may overwrite the tail of the log.
     pub entries: Vec<raftpb::Entry>,
     /// The hard state after these entries, if it changed.
     pub hard_state: Option<raftpb::HardState>,
-    /// A received image that must be installed, durably, before any of this write reaches the disk.
+    /// A received snapshot that must be durably installed before any of this write reaches the
+    /// disk.
     pub install: Option<Box<crate::checkpoint::Install>>,
-    /// A snapshot record: the checkpoint at this index is durable.
+    /// A snapshot record, which marks the checkpoint at its index as durable.
     pub snapshot: Option<SnapshotRecord>,
-    /// Once this write is durable, entries before this index are not needed any more.
+    /// Entries before this index may be purged once this write is durable.
     pub purge_before: Option<Index>,
-    /// Whether [`Input::Written`] must wait for a sync. A commit index alone need not be durable.
+    /// Whether [`Input::Written`] must wait for an fsync. A write of only the commit index need
+    /// not.
     pub must_sync: bool,
 }
 
-/// Says in the log that a checkpoint is durable.
+/// A WAL record that marks a checkpoint as durable.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotRecord {
     /// The applied index of the checkpoint.

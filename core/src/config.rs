@@ -1,48 +1,52 @@
-//! What a member is told once, at its start.
+//! The startup configuration of a node.
 
 use std::time::Duration;
 
 use crate::request_ids::RequestIds;
 use crate::types::{ClusterId, MemberId};
 
-/// What [`Config::append_bytes_max`] is in etcd.
+/// etcd's value for [`Config::append_bytes_max`].
 pub const APPEND_BYTES_MAX: u64 = 1 << 20;
 
-/// What a member is told once, at its start.
+/// A node's settings, which are fixed at startup.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
+    /// This member's ID.
     pub member: MemberId,
-    /// Its cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// Everything random comes from here.
+    /// The seed for all of the node's randomness.
     pub seed: u64,
     /// The length of one tick, which is also the heartbeat interval (`--heartbeat-interval`).
     pub tick: Duration,
-    /// The election timeout in ticks (`--election-timeout` over the tick).
+    /// The election timeout in ticks (`--election-timeout` divided by the tick).
     pub election_ticks: u32,
-    /// `--pre-vote`.
+    /// Whether elections start with a pre-vote round (`--pre-vote`).
     pub pre_vote: bool,
-    /// `--max-request-bytes`: the largest log entry a client can make.
+    /// The size limit for a client's log entry (`--max-request-bytes`).
     pub request_bytes_max: usize,
-    /// The effective quota in bytes; negative is off.
+    /// The effective storage quota in bytes. A negative value disables it.
     pub quota_bytes: i64,
-    /// `--max-learners`.
+    /// The maximum number of learners (`--max-learners`).
     pub learners_max: usize,
-    /// `--strict-reconfig-check`: refuse a change of members that would endanger the quorum.
+    /// Whether to reject membership changes that would endanger the quorum
+    /// (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
-    /// `--corrupt-check-time`: how often the leader compares all members' data; zero is never.
+    /// How often the leader compares all members' data (`--corrupt-check-time`). Zero disables the
+    /// check.
     pub corrupt_check_interval: Duration,
-    /// `--compact-hash-check-time` with feature gate CompactHashCheck: how often the leader compares the hashes of
-    /// compactions.
+    /// How often the leader compares compaction hashes (`--compact-hash-check-time`). `None` if the
+    /// CompactHashCheck feature gate is off.
     pub compact_hash_check_interval: Option<Duration>,
-    /// Feature gate LeaseCheckpoint.
+    /// Whether the LeaseCheckpoint feature gate is on.
     pub lease_checkpoint: bool,
-    /// Write a checkpoint when the log since the last one exceeds both this and what the data were then, in bytes.
+    /// A checkpoint is due once the bytes logged since the last checkpoint exceed both this value
+    /// and the data size at that checkpoint.
     pub checkpoint_bytes_min: u64,
-    /// Entries kept in memory behind the slowest follower, in bytes; older ones are read from the log on disk.
+    /// The size limit for applied entries cached in memory for lagging followers. Older entries are
+    /// read from the WAL.
     pub log_bytes_in_memory_max: usize,
-    /// One message to a follower carries at most about this many bytes of entries, and at least one entry.
+    /// A soft limit on the entry bytes in one append message, which always has room for one entry.
     pub append_bytes_max: u64,
     /// How long a proposal or read may wait before it times out.
     pub request_timeout: Duration,
@@ -50,6 +54,6 @@ pub struct Config {
     pub name: String,
     /// This member's client URLs, published when it starts.
     pub client_urls: Vec<String>,
-    /// Ids for the requests that the node itself proposes.
+    /// The ID generator for the node's internal proposals.
     pub request_ids: RequestIds,
 }

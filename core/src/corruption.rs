@@ -1,9 +1,11 @@
-//! Whether members hold the same: what a comparison of their hashes says, in etcd's way.
+//! Corruption detection: compares the members' key-value hashes by etcd's rules.
 //!
-//! Owns the comparisons and nothing else: which members are asked, and when, is the node's (`node/corruption.rs`) or,
-//! before a member has started, its shell's. Never raises an alarm; it names the members that deserve one.
+//! This module only compares hashes and identifies corrupt members; it never raises an alarm. The
+//! node (`node/corruption.rs`) decides when to run a check, and the server runs the initial one
+//! before the member starts.
 //!
-//! Only hashes over the same rows can be compared: those at one revision, from members whose compact revisions are equal.
+//! Two hashes are comparable only if they cover the same rows, which requires the same revision and
+//! the same compact revision.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,25 +14,25 @@ pub use crate::compat::corruption::*;
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision};
 
-/// A hash, and how far its member was when it was made.
+/// A member's key-value hash, with the revision that the member had reached at the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberHash {
     /// The hash.
     pub hash: HashKv,
-    /// The newest revision of the member.
+    /// The member's latest revision.
     pub newest: Revision,
 }
 
-/// Why another member gives no hash.
+/// The reason that a peer returned no hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerHashError {
-    /// It has compacted the revision away.
+    /// The peer has compacted the requested revision.
     Compacted,
-    /// It has not come to the revision yet.
+    /// The peer has not reached the requested revision.
     FutureRevision,
-    /// It belongs to another cluster.
+    /// The peer belongs to another cluster.
     OtherCluster,
-    /// It cannot be reached, or its answer means nothing.
+    /// The peer is unreachable or sent an invalid response.
     NoAnswer(String),
 }
 
@@ -45,83 +47,83 @@ impl fmt::Display for PeerHashError {
     }
 }
 
-/// What another member said.
+/// A peer's response to a hash request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHash {
-    /// The member that answered.
+    /// The peer's ID.
     pub member: MemberId,
-    /// Its hash, or why there is none.
+    /// The peer's hash, or the reason that it returned none.
     pub answer: Result<MemberHash, PeerHashError>,
 }
 
-/// Something that a comparison has seen and an operator may want to know.
+/// A result of a corruption check that should be reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The member that it is about; zero is none in particular.
+    /// The affected member, or zero if no single member can be identified.
     pub member: MemberId,
-    /// What it is.
+    /// The problem that was found.
     pub kind: FindingKind,
 }
 
-/// Which comparison it was.
+/// The kind of corruption check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CorruptionCheck {
-    /// Before the member started.
+    /// The initial check, before the member starts.
     Start,
-    /// The leader's regular one, of everything.
+    /// The leader's periodic check of all data.
     Everything,
-    /// The leader's regular one, of a compaction.
+    /// The leader's periodic check of compaction hashes.
     Compaction,
 }
 
-/// What a comparison can see.
+/// A problem that a corruption check can detect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FindingKind {
-    /// The member holds other data than this one.
+    /// The member's hash differs from the expected hash.
     OtherHash {
-        /// What was compared.
+        /// The check that found the mismatch.
         look: CorruptionCheck,
-        /// This member's.
+        /// The expected hash: the local hash, or the majority's in a compaction check.
         own: HashKv,
-        /// That member's.
+        /// The affected member's hash.
         other: HashKv,
     },
-    /// The hashes cannot be compared, since the members have compacted to different revisions.
+    /// The hashes are not comparable, because the members have different compact revisions.
     OtherCompaction {
-        /// This member's hash.
+        /// The local hash.
         own: HashKv,
-        /// That member's.
+        /// The peer's hash.
         other: HashKv,
     },
-    /// The member gives no hash.
+    /// The peer returned no hash.
     Refused(PeerHashError),
-    /// This member has hashed the same rows twice, with two results.
+    /// The local member hashed the same rows twice and got different results.
     OwnHashChanged {
         /// The earlier hash.
         first: HashKv,
-        /// The later one.
+        /// The later hash.
         second: HashKv,
     },
     /// The member is at a revision that the leader has not reached.
     AheadOfLeader {
         /// The member's revision.
         newest: Revision,
-        /// The leader's.
+        /// The leader's revision.
         leader: Revision,
     },
     /// The member has compacted further than the leader.
     CompactedBeyondLeader {
         /// The member's compact revision.
         compacted: Revision,
-        /// The leader's.
+        /// The leader's compact revision.
         leader: Revision,
     },
-    /// There is no majority of equal hashes, so that the damaged member cannot be told.
+    /// The hashes differ and none has a majority, so the corrupt member cannot be identified.
     NoMajority,
 }
 
 impl FindingKind {
-    /// Whether it says that data are damaged.
+    /// Returns whether this finding indicates corrupt data.
     pub fn is_corruption(&self) -> bool {
         !matches!(self, Self::OtherCompaction { .. } | Self::Refused(_))
     }
@@ -161,8 +163,8 @@ impl fmt::Display for FindingKind {
     }
 }
 
-/// Before a member serves anybody: what its own data look like beside those of the others. It must not start if any
-/// finding [is damage](FindingKind::is_damage).
+/// Runs the initial check, which compares the local hash with the peers' hashes. The member must
+/// not start if any finding [indicates corruption](FindingKind::is_corruption).
 pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
     let findings = peers.iter().filter_map(|peer| {
         let kind = match &peer.answer {
@@ -186,17 +188,21 @@ pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
     findings.collect()
 }
 
-/// What the leader had before it asked the others at the same revision.
+/// The hash that the leader computed before querying its peers at the same revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InitialHash {
-    /// Its hash.
+    /// The leader's hash.
     pub hash: HashKv,
-    /// Whether a hash at that revision can be compared, see [`crate::mvcc::View::is_telling_at`]. Revisions always can.
+    /// Whether hashes at that revision are comparable (see
+    /// [`crate::mvcc::View::is_hash_comparable_at`]). If not, only the revisions are checked.
     pub is_telling: bool,
 }
 
-/// The leader's regular look: `first` was made before the others were asked at its revision, `second` after that and
-/// after a linearizable read, so that no follower can be ahead of it. The first damage in the list deserves the alarm.
+/// Runs the leader's periodic check of all data.
+///
+/// `first` was computed before the peers were queried at its revision. `second` was computed
+/// afterward, following a linearizable read, so no healthy follower can be ahead of it. The caller
+/// should raise an alarm for the first finding that indicates corruption.
 pub fn compare_with_leader(
     leader: MemberId,
     first: InitialHash,
@@ -244,18 +250,18 @@ pub fn compare_with_leader(
     findings
 }
 
-/// What the hashes of one compaction say.
+/// The result of comparing the members' hashes of one compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactionAgreement {
-    /// All members have it, and it is the same.
+    /// Every member has a hash for this compaction, and all are equal.
     All,
-    /// Those that have it agree; the others must be asked about an earlier one.
+    /// The available hashes are equal, but some are missing. Check an earlier compaction next.
     Incomplete,
-    /// They differ. Each finding's member deserves the alarm.
+    /// The hashes differ. The caller should raise an alarm for each finding's member.
     Broken(Vec<Finding>),
 }
 
-/// The leader's look at a compaction: all members have removed the same rows and hashed them while they did.
+/// Compares the hashes that the members computed while running the same compaction.
 pub fn compare_compaction(
     leader: MemberId,
     own: HashKv,
@@ -292,7 +298,7 @@ pub fn compare_compaction(
     };
     let own = members_by_hash
         .remove(&majority_hash)
-        .expect("it was found there")[0]
+        .expect("the majority hash is a key of the map")[0]
         .1;
     let minority = members_by_hash.into_values().flatten();
     let findings = minority.map(|(member, other)| Finding {
@@ -353,7 +359,11 @@ mod tests {
         ];
         let findings = compare_at_start(own, &peers);
         assert!(corrupt_members(&findings).is_empty());
-        assert_eq!(findings.len(), 5, "all but the equal one are worth a line");
+        assert_eq!(
+            findings.len(),
+            5,
+            "every peer but the matching one has a finding"
+        );
         assert_eq!(
             corrupt_members(&compare_at_start(own, &[peer(2, 12, hash(2, 10, -1))])),
             [2]
@@ -380,7 +390,7 @@ mod tests {
         let elsewhere = peer(3, 10, hash(2, 10, 3));
         assert!(
             check(later, &[elsewhere]).is_empty(),
-            "other rows were hashed"
+            "the hashes cover different rows"
         );
         assert_eq!(check(later, &[peer(3, 13, hash(1, 10, 4))]), [3], "ahead");
         assert_eq!(check(later, &[peer(3, 12, hash(5, 10, 6))]), [3], "ahead");
@@ -404,7 +414,10 @@ mod tests {
         };
         let check =
             |peer| corrupt_members(&compare_with_leader(MemberId(1), first, second, &[peer]));
-        assert!(check(peer(2, 10, hash(3, 10, 4))).is_empty(), "no hash");
+        assert!(
+            check(peer(2, 10, hash(3, 10, 4))).is_empty(),
+            "hashes are not compared"
+        );
         assert_eq!(check(peer(3, 11, hash(1, 10, 4))), [3], "ahead");
         assert_eq!(check(peer(3, 10, hash(1, 10, 5))), [3], "compacted further");
     }
@@ -425,7 +438,7 @@ mod tests {
         assert_eq!(
             check(&[equal, peer(3, 12, hash(7, 10, 5))]),
             CompactionAgreement::Incomplete,
-            "a hash over other rows is none"
+            "a hash of different rows counts as missing"
         );
     }
 
@@ -444,7 +457,7 @@ mod tests {
         assert_eq!(
             wrong(&[peer(2, 12, other), unreachable]),
             [0],
-            "two of three are not two equal"
+            "no hash has a majority of the three members"
         );
     }
 }

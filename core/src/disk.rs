@@ -1,16 +1,15 @@
-//! What the core may ask of a disk, and what it may believe.
+//! The file system abstraction, with its crash consistency model.
 //!
-//! The log's and the checkpoint's code writes through this interface only, so that the same code runs on
-//! memory-mapped files and on the simulator's hostile disk. The promises are those of a real file system:
+//! The WAL and checkpoint code writes only through these traits, so the same code runs on real
+//! files and on the simulator's faulty disk. The guarantees are those of a real file system:
 //!
-//! - before [`DiskFile::sync`] returns, each 512-byte sector written since the last sync may or may not survive
-//!   a power loss, in any combination; a sector is never half old and half new unless the disk tears it;
-//! - a file's name (create, rename, remove) survives a power loss only after [`Disk::sync_directory`] of its
-//!   directory;
-//! - a failed sync is final: nothing is known of what was written, and the caller must stop (`fsyncgate`);
-//! - bytes never written inside a file's length read as zeros.
+//! - Until [`DiskFile::sync`] returns, any subset of the 512-byte sectors written since the last
+//!   sync may survive a power loss. Each sector is atomic, unless the disk tears it.
+//! - A create, rename or remove is durable only after [`Disk::sync_directory`] on its directory.
+//! - A failed sync is fatal: the file's content is unknown, and the caller must stop (`fsyncgate`).
+//! - Unwritten bytes within a file's length read as zeros.
 //!
-//! Paths are relative to the data directory, with `/` between parts. Nothing here knows of time.
+//! Paths are relative to the data directory and use `/` as the separator.
 
 use std::sync::Arc;
 
@@ -21,32 +20,32 @@ pub trait Disk {
     /// An open file of this disk.
     type File: DiskFile;
 
-    /// The names (not paths) of the files and directories in `directory`, sorted; empty when it does not exist.
+    /// Returns the sorted names (not paths) in `directory`, or an empty list if it does not exist.
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError>;
 
-    /// Makes `directory` and its parents; one that exists is fine.
+    /// Creates `directory` and its parents. Succeeds if it already exists.
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError>;
 
-    /// Makes an empty-looking file of `length` zero bytes whose space is allocated, so that writing inside it
-    /// cannot run out of space, where the file system can promise that. Replaces what had the name.
+    /// Creates or replaces a file of `length` zero bytes. The space is preallocated, so writes
+    /// within it cannot fail for lack of space if the file system guarantees that.
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError>;
 
     /// Opens a file for reading and writing.
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError>;
 
-    /// The content of a file that is written no more, though another handle may have it open. It stays what it is when the
-    /// file is replaced or removed.
+    /// Maps a file that will not be written again, although another handle may have it open. The
+    /// content stays valid after the file is replaced or removed.
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
         self.open(path)?.content()
     }
 
-    /// Gives `from` the name `to`, atomically replacing what had it.
+    /// Renames `from` to `to`, atomically replacing any existing file.
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError>;
 
     /// Removes a file or an empty directory.
     fn remove(&mut self, path: &str) -> Result<(), DiskError>;
 
-    /// Makes the names in `directory` durable.
+    /// Makes the entries of `directory` durable.
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError>;
 
     /// Called when the WAL cannot continue because the disk is full, with the number of earlier
@@ -71,7 +70,7 @@ pub(crate) fn remove_on_error<D: Disk, T, E>(
     path: &str,
     write: impl FnOnce(&mut D) -> Result<T, E>,
 ) -> Result<T, E> {
-    // The first error is the one to report. If the removal fails too, the next start repeats it.
+    // Report the original error. If the removal also fails, the next startup retries it.
     write(disk).inspect_err(|_| drop(disk.remove(path)))
 }
 
@@ -88,30 +87,30 @@ pub(crate) fn write_synced(
 
 /// One open file.
 pub trait DiskFile {
-    /// The file's length in bytes, allocated zeros included.
+    /// Returns the file's length in bytes, including preallocated space.
     fn length(&self) -> u64;
 
-    /// The whole content as it is now, without a copy where the disk can map it. Later writes to the same range
-    /// may or may not show in the answer.
+    /// Returns the whole file, memory-mapped if the disk supports it. Later writes may or may not
+    /// be visible in the returned bytes.
     fn read(&self) -> Result<Bytes, DiskError>;
 
-    /// The same, for a large file that is looked at from front to back and then no more.
+    /// Returns the whole file for one sequential scan, during which its memory can be released.
     fn content(&self) -> Result<Content, DiskError>;
 
-    /// Writes at a position, extending the file when it ends before.
+    /// Writes `bytes` at `offset`, extending the file if necessary.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
-    /// Sets the length: cuts the tail or adds allocated zeros.
+    /// Sets the file's length, either truncating it or extending it with preallocated zeros.
     fn truncate(&mut self, length: u64) -> Result<(), DiskError>;
 
-    /// Makes everything written so far durable (content and length; the name needs [`Disk::sync_directory`]).
+    /// Makes the file's content and length durable. Its name also needs [`Disk::sync_directory`].
     fn sync(&mut self) -> Result<(), DiskError>;
 }
 
-/// How much of a content may be in memory at a time, if the disk can give memory back.
+/// The number of bytes that may be read from a [`Content`] before its pages are released.
 const UNRELEASED_BYTES_MAX: usize = 16 << 20;
 
-/// The whole content of a file, of which memory is given back where it was read.
+/// A file's bytes, usually memory-mapped, with a hook that releases the pages already read.
 #[derive(Clone)]
 pub struct Content {
     bytes: Bytes,
@@ -123,7 +122,8 @@ pub struct Content {
 type PrefetchHook = dyn Fn(&[u8]) + Send + Sync;
 
 impl Content {
-    /// `release` gives back the memory of all of it; what is looked at again is read again.
+    /// Wraps `bytes`. The `release` hook drops all resident pages; later accesses read them from
+    /// disk again.
     pub fn new(bytes: Bytes, release: impl Fn() + Send + Sync + 'static) -> Self {
         let release: Arc<dyn Fn() + Send + Sync> = Arc::new(release);
         Self {
@@ -132,25 +132,25 @@ impl Content {
         }
     }
 
-    /// The same, of a disk that wants to hear of [`Self::fetch`].
+    /// Sets the hook that [`Self::prefetch`] calls.
     pub fn with_prefetch(self, prefetch: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
         let prefetch: Option<Arc<PrefetchHook>> = Some(Arc::new(prefetch));
         Self { prefetch, ..self }
     }
 
-    /// This part of it is read next, and not what lies around it. That is only advice.
+    /// Hints that `part` is about to be read, without read-ahead.
     pub fn prefetch(&self, part: &[u8]) {
         if let Some(prefetch) = &self.prefetch {
             prefetch(part);
         }
     }
 
-    /// All of it.
+    /// Returns the whole file.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// So much more of it was read.
+    /// Records that `bytes` more bytes were read, and periodically releases the resident pages.
     pub fn on_read(&mut self, bytes: usize) {
         self.unreleased += bytes;
         if self.unreleased >= UNRELEASED_BYTES_MAX {
@@ -158,7 +158,7 @@ impl Content {
         }
     }
 
-    /// Gives back the memory of what was read.
+    /// Releases the resident pages.
     pub fn release(&mut self) {
         self.unreleased = 0;
         if let Some(release) = &self.release {
@@ -168,7 +168,7 @@ impl Content {
 }
 
 impl From<Bytes> for Content {
-    /// Content that stays in memory.
+    /// Wraps bytes that stay in memory.
     fn from(bytes: Bytes) -> Self {
         Self {
             bytes,
@@ -185,21 +185,21 @@ impl std::fmt::Debug for Content {
     }
 }
 
-/// What a disk refused, and where.
+/// A failed file system operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{operation} {path}: {message}")]
 pub struct DiskError {
-    /// What was tried: `open`, `write`, `sync`, ...
+    /// The name of the operation, such as `open`, `write` or `sync`.
     pub operation: &'static str,
     /// The file or directory, relative to the data directory.
     pub path: String,
-    /// The kind, for callers that act on it.
+    /// The error category, for callers that handle specific failures.
     pub kind: DiskErrorKind,
-    /// The disk's own words.
+    /// The underlying error message.
     pub message: String,
 }
 
-/// The failures that a caller treats differently.
+/// The categories of disk errors that callers handle differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskErrorKind {
     /// The file or directory does not exist.
@@ -208,8 +208,8 @@ pub enum DiskErrorKind {
     Full,
     /// The file system or file cannot be written.
     ReadOnly,
-    /// Another process holds the file.
+    /// Another process has locked the file.
     Locked,
-    /// Anything else: an IO error.
+    /// Any other IO error.
     Failed,
 }

@@ -1,8 +1,9 @@
-//! The sans-IO core of Quorate: everything that decides, and nothing that touches the world.
+//! The sans-IO core of Quorate: Raft, the WAL, the MVCC store, watches, leases and auth.
 //!
-//! One deterministic state machine per member, [`node::Node`], eats [`boundary::Input`]s and emits
-//! [`boundary::Output`]s. It never reads a clock, opens a file or socket, spawns a thread or draws entropy: time
-//! and seeds are arguments. The server drives it with real disks and sockets, the simulator with hostile ones.
+//! Each member is one deterministic state machine, [`node::Node`], which consumes
+//! [`boundary::Input`]s and emits [`boundary::Output`]s. The core never reads a clock, opens a file
+//! or socket, spawns a thread or reads entropy: time and seeds are passed in. The server drives it
+//! with real disks and sockets, and the simulator with faulty, simulated ones.
 #![forbid(unsafe_code)]
 
 pub mod apply;

@@ -1,16 +1,20 @@
-//! The ids of requests, as etcd makes them, and where those of a restarted member begin.
+//! Request ID generation in etcd's format, without reusing IDs across restarts.
 //!
-//! An applied entry finds the request that waits for it by its id, so that no id may come again while an earlier
-//! request of that id is on its way: the answer of one would be taken for that of the other. etcd trusts the wall clock
-//! for that; but a clock may have been set back, may begin at the same time after each start where nothing keeps it,
-//! and is overtaken by a member that answers more than 256 requests in a millisecond. Here ids begin after those of the
-//! member's own log, with room for what was on its way to the leader then, and after up to a minute that is drawn, for
-//! what the log does not show.
+//! An applied entry is matched to its waiting request by ID, so reusing the ID of a request that is
+//! still in flight would deliver the wrong response. etcd relies on the wall clock to prevent that.
+//! However, the clock may be set back, may start at the same time on every boot, and falls behind
+//! the counter above 256 requests per millisecond.
+//!
+//! IDs therefore start above those in the member's own log, plus a margin for proposals that were
+//! in flight to the leader, plus a random jitter of about a minute at most for IDs that the log
+//! does not show.
 //!
 //! ```text
-//!   63        48 47                                   8 7       0
-//!   ├─ member ──┼─ milliseconds, of the start at first ┼─ count ─┤      the count overflows into the time on purpose
+//!   63        48 47                            8 7         0
+//!   ├─ member ──┼─ start time in milliseconds ──┼─ counter ─┤
 //! ```
+//!
+//! The counter overflows into the time bits by design.
 
 use prost::Message;
 use quorate_proto::etcdserverpb::RequestHeader;
@@ -18,21 +22,24 @@ use quorate_proto::raftpb::{ConfChange, Entry, EntryType};
 
 use crate::types::MemberId;
 
-/// Bits of an id that count within a millisecond.
+/// The width of an ID's counter field.
 const COUNT_BITS: u32 = 8;
-/// Bits of an id that are a time.
+/// The width of an ID's timestamp field.
 const TIME_BITS: u32 = 40;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
-/// Ids of an earlier life that are left free after the last one in the member's log, in milliseconds: what was on its way
-/// to the leader then is not in it. A member draws as many in a minute only if it answers 256,000 requests a second.
+/// The margin to skip after the last ID in the member's log, in timestamp milliseconds. It covers
+/// proposals that were in flight to the leader before the restart. At 256,000 requests per second,
+/// a member takes a minute to use this many IDs.
 const IN_FLIGHT_MS: u64 = 60_000;
 
-/// Where ids begin is later by less than this, so that lives whose clocks begin at the same time have different ones.
+/// The exclusive upper bound of the random offset added to the start time, so that restarts with
+/// the same clock reading use different IDs.
 const JITTER_MS: u64 = 1 << 16;
 
-/// The ids of requests, as etcd makes them: 16 bits of the member, 40 of the time of its start, 8 of a counter
-/// that overflows into the time on purpose. Several generators of one member share the space by striding.
+/// A generator of request IDs in etcd's format: 16 bits of member ID, 40 bits of start time, and an
+/// 8-bit counter that overflows into the time by design. Generators on the same member interleave
+/// their IDs by striding.
 #[derive(Clone, Debug)]
 pub struct RequestIds {
     prefix: u64,
@@ -41,7 +48,8 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// The generator number `slot` of `slots` for a member whose ids begin at this time; [`begin_ms`] says which.
+    /// Creates generator `slot` of `slots` for a member whose IDs start at the timestamp
+    /// `begin_ms`.
     pub fn new(member: MemberId, begin_ms: u64, slot: u64, slots: u64) -> Self {
         assert!(slot < slots, "slot {slot} of {slots}");
         let suffix = (begin_ms & TIME_MASK) << COUNT_BITS;
@@ -52,7 +60,7 @@ impl RequestIds {
         }
     }
 
-    /// The next id.
+    /// Returns the next ID.
     pub fn take(&mut self) -> u64 {
         let id = self.prefix | (self.next & ((1 << (TIME_BITS + COUNT_BITS)) - 1));
         self.next += self.step;
@@ -60,8 +68,8 @@ impl RequestIds {
     }
 }
 
-/// Where the ids of a member begin that starts at this wall clock time with these entries in its log: there, or after all
-/// that an earlier life of it can have used.
+/// Returns the timestamp at which a starting member's IDs begin: the wall clock time or, if later,
+/// a time past every ID that its previous run can have used, plus jitter.
 pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[Entry]) -> u64 {
     let own = entries
         .iter()
@@ -69,7 +77,7 @@ pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[
         .filter(|id| id >> (TIME_BITS + COUNT_BITS) == member.0 & 0xffff);
     let begin_ms = own.fold(unix_ms, |begin_ms, id| {
         let free_ms = (id >> COUNT_BITS) + 1 + IN_FLIGHT_MS;
-        // The time begins anew every 35 years: what is less than half of that ahead is later.
+        // The timestamp wraps every 35 years, so less than half that range ahead counts as later.
         let ahead_ms = free_ms.wrapping_sub(begin_ms) & TIME_MASK;
         let is_later = ahead_ms < 1 << (TIME_BITS - 1);
         begin_ms + if is_later { ahead_ms } else { 0 }
@@ -77,7 +85,7 @@ pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[
     begin_ms + entropy % JITTER_MS
 }
 
-/// The id that an entry was proposed under.
+/// Returns the request ID that an entry was proposed with.
 fn id_of(entry: &Entry) -> Option<u64> {
     let data = entry.data.as_deref()?;
     match entry.kind() {
@@ -87,7 +95,7 @@ fn id_of(entry: &Entry) -> Option<u64> {
     }
 }
 
-/// Of an `InternalRaftRequest` what is needed here; the rest is skipped.
+/// Decodes only the header of an `InternalRaftRequest`.
 #[derive(Clone, PartialEq, Message)]
 struct HeaderOnlyRequest {
     #[prost(message, optional, tag = "100")]
@@ -147,17 +155,19 @@ mod tests {
     fn ids_are_never_reused_after_clock_changes() {
         let mut used = std::collections::BTreeSet::new();
         let mut log = Vec::new();
-        // Forward, back by a day, to the same millisecond twice, and to where the 40 bits begin anew.
+        // The clock moves forward, back by a day, repeats a reading, and reaches the 40-bit
+        // wraparound.
         let hours = [0, 30, 6, 6, 6, 0];
         let times = hours.map(|hour| NOW_MS + hour * 3_600_000);
         for unix_ms in times.into_iter().chain([2 * TIME_MASK, 0, 2 * TIME_MASK]) {
             let mut ids = ids(begin_ms(MEMBER, unix_ms, 0, &log));
             for _ in 0..10 {
                 let id = ids.take();
-                assert!(used.insert(id), "{id:x} comes again at {unix_ms}");
+                assert!(used.insert(id), "ID {id:x} was reused at {unix_ms}");
                 log.push(entry(id));
             }
-            // On their way to the leader when the process ends: in no log of this member.
+            // These IDs are in flight to the leader when the process exits, so the local log lacks
+            // them.
             used.extend((0..1000).map(|_| ids.take()));
         }
     }

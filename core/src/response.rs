@@ -1,62 +1,63 @@
-//! What a client's request is answered with.
+//! The responses that a node returns for requests.
 
 use quorate_proto::etcdserverpb as pb;
 
 use crate::checkpoint::SharedJob;
 use crate::types::{Index, MemberId};
 
-/// The answer to a [`Request`](crate::boundary::Request).
+/// The response to a [`Request`](crate::boundary::Request).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// To a proposed put.
+    /// The result of a put.
     Put(pb::PutResponse),
-    /// To a proposed delete.
+    /// The result of a range deletion.
     DeleteRange(pb::DeleteRangeResponse),
-    /// To a proposed transaction.
+    /// The result of a transaction.
     Txn(pb::TxnResponse),
-    /// To a proposed compaction.
+    /// The result of a compaction.
     Compact(pb::CompactionResponse),
-    /// To a proposed lease grant.
+    /// The result of a lease grant.
     LeaseGrant(pb::LeaseGrantResponse),
-    /// To a proposed lease revocation.
+    /// The result of a lease revocation.
     LeaseRevoke(pb::LeaseRevokeResponse),
-    /// To a proposed alarm request.
+    /// The result of an alarm request.
     Alarm(pb::AlarmResponse),
-    /// To a proposed change of users, roles or the switch.
+    /// The result of changing a user or role, or of enabling or disabling auth.
     AuthChanged(pb::ResponseHeader),
-    /// To a proposed question whether auth is on.
+    /// The result of an auth status query.
     AuthStatus(pb::AuthStatusResponse),
-    /// To a proposed login, whose password was looked at before.
+    /// The result of a login, whose password was verified before it was proposed.
     Authenticate(pb::AuthenticateResponse),
-    /// To a proposed question for a user.
+    /// The requested user.
     UserGet(pb::AuthUserGetResponse),
-    /// To a proposed question for all users.
+    /// The list of all users.
     UserList(pb::AuthUserListResponse),
-    /// To a proposed question for a role.
+    /// The requested role.
     RoleGet(pb::AuthRoleGetResponse),
-    /// To a proposed question for all roles.
+    /// The list of all roles.
     RoleList(pb::AuthRoleListResponse),
-    /// The user may do with the leases what it wants to.
+    /// The user has the requested access to the leases.
     Permitted,
-    /// To a proposal that answers nothing (cluster version, member attributes, lease checkpoint).
+    /// A proposal without a result was applied (cluster version, member attributes, lease
+    /// checkpoint).
     Done,
-    /// The read may go on, on the view.
+    /// ReadIndex completed, so a read of the store is linearizable.
     ReadReady,
-    /// The lease has this TTL (seconds) again.
+    /// The result of a lease renewal.
     LeaseRenewed {
         /// The granted TTL in seconds; 0 when the lease is unknown.
         ttl: i64,
     },
-    /// Remaining time of a lease.
+    /// The remaining TTL of a lease.
     LeaseTimeToLive(pb::LeaseTimeToLiveResponse),
-    /// All leases.
+    /// The list of all leases.
     LeaseLeases(pb::LeaseLeasesResponse),
-    /// The members after a change, by id.
+    /// The members after a membership change, sorted by ID.
     Members(Vec<pb::Member>),
-    /// Leadership is with this member now.
+    /// Leadership transfer completed, and the given member is the leader.
     LeaderTransferred(MemberId),
     /// The checkpoint is durable at this applied index.
     Checkpointed(Index),
-    /// An image to be; as long as it is held, it holds off compactions.
+    /// A pinned view of the state, for a backup. Compaction is delayed while it is held.
     Image(SharedJob),
 }

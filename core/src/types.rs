@@ -1,14 +1,14 @@
-//! Numbers with types: what a term, an index or a revision is cannot be mistaken for another.
+//! Newtypes for terms, indexes, revisions, IDs and time, so that they cannot be mixed up.
 //!
-//! Every type here is a plain number on the wire; the conversion is written where a message is built or read.
+//! Each is a plain integer on the wire, and is converted where a message is built or parsed.
 
 use std::time::Duration;
 
-/// A member of the cluster; 0 is none. Raft calls it a node id.
+/// A member ID, which is also the Raft node ID. Zero means no member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
-/// A cluster: the hash of its first members.
+/// A cluster ID: a hash of the initial members' IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -20,33 +20,36 @@ pub struct Term(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Index(pub u64);
 
-/// A main revision of the store: a new store is at 1, the first write makes 2. Signed, as on the wire.
+/// A main revision of the MVCC store. A new store is at 1, and the first write creates 2. Signed,
+/// as on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub i64);
 
-/// A lease, as clients name it; 0 is none.
+/// A lease ID. Zero means no lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// Names one request between driver and node; the driver never reuses one while it is open.
+/// The ID that matches a reply to its request. The driver never reuses the ticket of a pending
+/// request.
 ///
-/// A proposal's ticket is the id in its `RequestHeader`, since that is how an applied entry finds its caller.
+/// A proposal's ticket is the ID in its `RequestHeader`, which lets an applied entry find its
+/// caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Numbers the writes of a node, from 1 and without gaps.
+/// The sequence number of a node's WAL write, counting from 1 without gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteNumber(pub u64);
 
-/// A moment of the driver's monotonic clock, in nanoseconds since an arbitrary start.
+/// An instant on the driver's monotonic clock, in nanoseconds since an arbitrary epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// Later than every moment: a deadline that never comes.
+    /// A deadline that never expires.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// The moment `duration` after this one.
+    /// Returns the instant `duration` after this one, saturating at [`Self::NEVER`].
     pub fn after(self, duration: Duration) -> Self {
         Self(
             self.0
@@ -54,22 +57,22 @@ impl Time {
         )
     }
 
-    /// How long ago `earlier` was; zero when it lies in the future.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
 impl Index {
-    /// The index after this one; the largest index has none and stays.
+    /// Returns the next index, saturating at the maximum.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
 impl Revision {
-    /// The revision of a store without a write.
+    /// The revision of a new store.
     pub const FIRST: Self = Self(1);
-    /// The compact revision of a store that was never compacted, as `HashKV` shows it.
+    /// The compact revision that `HashKV` reports for a store that was never compacted.
     pub const NEVER_COMPACTED: Self = Self(-1);
 }

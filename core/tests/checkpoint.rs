@@ -1,8 +1,9 @@
-//! Images that real etcd servers wrote, and what etcd's tools say about them.
+//! Tests the checkpoint reader and writer against `db` files written by real etcd servers.
 //!
-//! The fixtures are `member/snap/db` of etcd 3.7.1 and 3.5.1 after some hundred requests, cut at the high water
-//! mark. The hashes are what `etcdutl snapshot status` printed for the original: CRC-32C over all names, keys and
-//! values, so that equal hashes mean equal contents.
+//! The fixtures are `member/snap/db` of etcd 3.7.1 and 3.5.1 after a few hundred requests,
+//! truncated at bbolt's high-water mark. The expected hashes come from `etcdutl snapshot status` on
+//! the original files. That hash is a CRC-32C over all bucket names, keys and values, so equal
+//! hashes indicate equal contents.
 
 use std::io::Read;
 
@@ -56,7 +57,7 @@ fn rewritten_etcd_db_files_keep_their_etcdutl_hash() {
         assert_eq!(read(&rewritten), read(&db_file));
         assert!(
             rewritten.len() <= db_file.len(),
-            "dense: {} of {}",
+            "the rewritten file has {} bytes, the original only {}",
             rewritten.len(),
             db_file.len()
         );

@@ -1,5 +1,5 @@
-//! Checks the documentation: links, paths and tests that it names, and its size.
-//! `ci/docs.sh` runs the commands of the README and the tutorials.
+//! Checks the documentation: its links, the paths and tests that it mentions, and its size. The
+//! commands in the README and the tutorials are run separately, by `ci/docs.sh`.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The README and every page under `docs`.
+/// Returns the paths of the README and of every page under `docs`.
 fn manual() -> Vec<PathBuf> {
     let mut pages = vec![root().join("README.md")];
     let mut pending = vec![root().join("docs")];
@@ -130,8 +130,8 @@ fn assert_exists(test: &str) {
     assert!(attribute.ends_with(']'), "{test} has no test attribute");
 }
 
-/// On that page, a bug is a list item. Each of its tests follows on an indented line, in backticks,
-/// as `path::function` or as the path of a scenario.
+/// In `etcd-bugs.md`, each bug is a list item. Each of its tests follows on an indented line, in
+/// backticks, as `path::function` or as the path of a scenario.
 #[test]
 fn every_listed_etcd_bug_has_a_regression_test() {
     let page = read("docs/internals/etcd-bugs.md");

@@ -9,13 +9,17 @@ fn replay(name: &str, target: fn(&[u8])) {
         .join("fuzz/seeds")
         .join(name);
     let mut replayed = 0;
-    for file in std::fs::read_dir(&directory).expect("the target has seeds") {
-        let path = file.expect("the seeds can be listed").path();
-        println!("{}", path.display()); // The last line of a failure says which input it was.
-        target(&std::fs::read(path).expect("the input can be read"));
+    for file in std::fs::read_dir(&directory).unwrap() {
+        let path = file.unwrap().path();
+        println!("{}", path.display()); // Identifies the input after a failure.
+        target(&std::fs::read(path).unwrap());
         replayed += 1;
     }
-    assert!(replayed > 3, "{replayed} inputs in {}", directory.display());
+    assert!(
+        replayed > 3,
+        "only {replayed} inputs in {}",
+        directory.display()
+    );
 }
 
 #[test]

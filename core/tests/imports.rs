@@ -1,7 +1,8 @@
-//! No module of a crate needs, by way of others, a module that needs it: each can be read after those that it uses.
+//! Checks that the top-level modules of each crate have no dependency cycles, so that they can be
+//! read in dependency order.
 //!
-//! The sources are read as tokens, so that comments, texts and line breaks do not matter and macros hide nothing. What
-//! is compiled for tests alone does not count.
+//! The sources are parsed as token streams, so comments, strings and line breaks are ignored and
+//! paths inside macros are found. Test-only code is skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use cargo_metadata::TargetKind;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// The file that declares the modules, where something else in it is used.
+/// The graph node for items that are defined in the crate root itself.
 const ROOT: &str = "(root)";
 
 #[test]
@@ -19,7 +20,7 @@ fn modules_have_no_dependency_cycles() {
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .no_deps()
         .exec()
-        .expect("cargo metadata");
+        .unwrap();
     let kinds = [TargetKind::Lib, TargetKind::Bin];
     let mut found = BTreeMap::new();
     let mut report = String::new();
@@ -32,12 +33,12 @@ fn modules_have_no_dependency_cycles() {
         let name = target
             .src_path
             .strip_prefix(&metadata.workspace_root)
-            .expect("it lies in the workspace")
+            .unwrap()
             .to_string();
         let imports = ImportGraph::read(target.src_path.as_std_path());
         let cyclic = imports.cyclic_modules();
         println!(
-            "{name}: {} of {} modules stand in circles",
+            "{name}: {} of {} modules are in cycles",
             cyclic.len(),
             imports.modules.len()
         );
@@ -48,14 +49,14 @@ fn modules_have_no_dependency_cycles() {
     }
     assert!(
         found.is_empty(),
-        "in circles: {found:#?}\nThe imports in question:\n{report}"
+        "modules in cycles: {found:#?}\nImports that form the cycles:\n{report}"
     );
 }
 
 #[test]
 fn every_import_syntax_is_detected() {
     let cyclic = |text: &str| {
-        let tokens = text.parse().expect("they are tokens");
+        let tokens = text.parse().unwrap();
         let found =
             ImportGraph::from_tokens(&collect(tokens), Path::new("src/lib.rs")).cyclic_modules();
         found.into_iter().collect::<Vec<_>>().join(" ")
@@ -89,21 +90,21 @@ fn every_import_syntax_is_detected() {
     }
 }
 
-/// What the modules at the top of one crate use of each other.
+/// The dependency graph between the top-level modules of one crate.
 struct ImportGraph {
     modules: BTreeSet<String>,
-    /// Names that the root only passes on, with the module that has them.
+    /// Maps each name that the crate root re-exports to the module that defines it.
     reexports: BTreeMap<String, String>,
-    /// From one module to another, with a file that says so.
+    /// Maps each (importing module, imported module) pair to a file that contains such an import.
     edges: BTreeMap<(String, String), PathBuf>,
 }
 
-/// A place in the tree of modules.
+/// The module that is being scanned.
 struct ModuleScope<'a> {
-    /// Empty at the root.
+    /// The module path, empty for the crate root.
     module: Vec<String>,
     file: &'a Path,
-    /// Where the files of its own modules lie.
+    /// The directory that contains the files of this module's submodules.
     directory: PathBuf,
 }
 
@@ -122,13 +123,13 @@ impl ImportGraph {
         let scope = ModuleScope {
             module: Vec::new(),
             file: root,
-            directory: root.parent().expect("a folder").to_path_buf(),
+            directory: root.parent().unwrap().to_path_buf(),
         };
         imports.walk(tokens, &scope);
         imports
     }
 
-    /// Notes the modules that there are, then the names that `use` brings to the root.
+    /// Records the top-level modules, then the names that `use` items bring into the crate root.
     fn read_root(&mut self, tokens: &[TokenTree]) {
         for pair in tokens.windows(2) {
             if is_ident(&pair[0], "mod") {
@@ -154,7 +155,7 @@ impl ImportGraph {
 
     fn walk(&mut self, tokens: &[TokenTree], scope: &ModuleScope<'_>) {
         let mut position = 0;
-        // Where the next module lies, if an attribute says so.
+        // The value of a pending `#[path]` attribute, which applies to the next `mod` item.
         let mut path_attribute = None;
         while let Some(token) = tokens.get(position) {
             let next = tokens.get(position + 1);
@@ -201,7 +202,7 @@ impl ImportGraph {
         }
     }
 
-    /// Reads the module whose name comes first.
+    /// Scans the module whose name is `tokens[0]`, and returns the number of tokens consumed.
     fn enter(
         &mut self,
         tokens: &[TokenTree],
@@ -224,7 +225,7 @@ impl ImportGraph {
         let sibling_file = scope.directory.join(format!("{name}.rs"));
         let file = if let Some(path) = path_attribute {
             let file = scope.file.with_file_name(path);
-            directory = file.parent().expect("a folder").to_path_buf();
+            directory = file.parent().unwrap().to_path_buf();
             file
         } else if sibling_file.exists() {
             sibling_file
@@ -240,7 +241,8 @@ impl ImportGraph {
         1
     }
 
-    /// Follows a path, or several in braces, from a module to what it names.
+    /// Resolves a path, or a braced list of paths, relative to the module `base`, and records the
+    /// dependencies.
     fn follow(&mut self, path: &[TokenTree], base: &[String], scope: &ModuleScope<'_>) {
         match path.first() {
             Some(TokenTree::Ident(word))
@@ -258,7 +260,7 @@ impl ImportGraph {
         }
     }
 
-    /// Notes that something uses `name` of the module `base`.
+    /// Records that the module in `scope` uses the item `name` of the module `base`.
     fn add_edge(&mut self, scope: &ModuleScope<'_>, base: &[String], name: &str) {
         let used = match base.first() {
             Some(module) => module,
@@ -274,7 +276,7 @@ impl ImportGraph {
         }
     }
 
-    /// The modules that need themselves by way of others.
+    /// Returns the modules that transitively depend on themselves.
     fn cyclic_modules(&self) -> BTreeSet<String> {
         let mut nodes = self.modules.clone();
         nodes.insert(ROOT.to_owned());
@@ -298,7 +300,7 @@ impl ImportGraph {
         false
     }
 
-    /// The imports that are part of a circle.
+    /// Formats the imports that are part of a cycle, one per line.
     fn describe(&self, cyclic: &BTreeSet<String>) -> String {
         self.edges
             .iter()
@@ -329,22 +331,22 @@ fn is_punct(token: &TokenTree, character: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
 }
 
-/// Whether a path goes on here.
+/// Whether `tokens` starts with `::` followed by another token.
 fn starts_with_path_separator(tokens: &[TokenTree]) -> bool {
     tokens.len() > 2 && is_punct(&tokens[0], ':') && is_punct(&tokens[1], ':')
 }
 
-/// Whether the token at `at` is a later part of a path.
+/// Whether the token at `position` is preceded by `::`.
 fn follows_path_separator(tokens: &[TokenTree], position: usize) -> bool {
     position >= 2 && is_punct(&tokens[position - 1], ':') && is_punct(&tokens[position - 2], ':')
 }
 
 fn parent(module: &[String]) -> Vec<String> {
-    let (_, parent) = module.split_last().expect("the root has no parent");
+    let (_, parent) = module.split_last().unwrap();
     parent.to_vec()
 }
 
-/// The names that a `use` makes known.
+/// Returns the names that a `use` path brings into scope.
 fn imported_names(path: &[TokenTree]) -> Vec<String> {
     match path.last() {
         Some(TokenTree::Group(list)) => collect(list.stream())
@@ -356,7 +358,7 @@ fn imported_names(path: &[TokenTree]) -> Vec<String> {
     }
 }
 
-/// Whether an attribute such as `cfg(all(test, unix))` leaves an item to tests.
+/// Whether an attribute, such as `cfg(all(test, unix))`, restricts its item to test builds.
 fn is_test_only(attribute: &[TokenTree]) -> bool {
     let [TokenTree::Ident(cfg), TokenTree::Group(condition)] = attribute else {
         return false;
@@ -381,7 +383,7 @@ fn requires_test(condition: &[TokenTree]) -> bool {
     }
 }
 
-/// The tokens of the item that begins here.
+/// Returns the number of tokens in the item at the start of `tokens`.
 fn item_length(tokens: &[TokenTree]) -> usize {
     let is_use = tokens
         .iter()

@@ -1,9 +1,11 @@
-//! The planted bugs are for the simulator alone.
+//! Checks that bug injection (the `museum` feature) is compiled only into simulator builds that
+//! request it.
 
 use std::path::Path;
 use std::process::Command;
 
-/// The features of `quorate-core` in a build of these packages, as cargo resolves them; nothing if they do without it.
+/// Returns the features of `quorate-core` that `cargo tree` resolves for `arguments`, or an empty
+/// string if the build does not include that crate.
 fn features_of_core(arguments: &[&str]) -> String {
     let cargo = Command::new(env!("CARGO"))
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
@@ -11,11 +13,11 @@ fn features_of_core(arguments: &[&str]) -> String {
         .args(["--format", "{p} [{f}]"])
         .args(arguments)
         .output()
-        .expect("cargo tree");
+        .unwrap();
     assert!(cargo.status.success(), "{cargo:?}");
-    let tree = String::from_utf8(cargo.stdout).expect("names of crates");
+    let tree = String::from_utf8(cargo.stdout).unwrap();
     let core = tree.lines().find(|line| line.starts_with("quorate-core "));
-    // The path of the package stands before its features.
+    // Each line has the form `name version (path) [features]`.
     let features = core.and_then(|line| Some(line.rsplit_once('[')?.1));
     features.unwrap_or_default().to_owned()
 }
@@ -27,12 +29,13 @@ fn no_shipped_binary_enables_bug_injection() {
         assert!(!features.contains("museum"), "{package}: {features}");
     }
     assert!(!features_of_core(&["--workspace"]).contains("museum"));
-    // What this test goes by is there where it is asked for.
+    // Positive control: the check does detect the feature when it is enabled.
     let with_feature = ["--package", "quorate-sim", "--features", "museum"];
     assert!(features_of_core(&with_feature).contains("museum"));
 }
 
-/// Without the feature each condition is a constant, which the compiler drops with what stands behind it.
+/// Without the feature, each injection check is a constant, so the compiler removes the buggy
+/// branch.
 #[cfg(not(feature = "museum"))]
 #[test]
 fn bug_injection_is_compiled_out_without_the_feature() {

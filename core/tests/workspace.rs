@@ -1,4 +1,4 @@
-//! Checks the whole workspace: dependencies between crates, build profiles and the length of files.
+//! Workspace-wide checks of crate dependencies, build profiles and file lengths.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,18 @@ use std::path::{Path, PathBuf};
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("the crate is in the workspace")
+        .unwrap()
         .to_path_buf()
 }
 
-/// `server -> proxy -> net -> core -> proto`, `sim -> core`, `ctl -> net`, `bench -> net`; over `sim` the clients of its
-/// worlds with sockets, over these the simulated servers (`sim/shell`) and the real processes (`sim/real`), which
-/// `bench` drives, too. A lower crate may be used directly, and command lines all use `lib/etcd-cli`. The server is seen
-/// by the simulator's shell tier, and by `quorateutl`, which has its disk and its configuration.
+/// Enforces the crate layering: `server -> proxy -> net -> core -> proto`, `sim -> core`,
+/// `ctl -> net` and `bench -> net`. A crate may use a lower layer directly, and all command-line
+/// tools use `lib/etcd-cli`.
+///
+/// The simulator's socket-based clients (`quorate-sim-clients`) build on `sim`. The simulated
+/// servers (`sim/shell`) and the real-process runner (`sim/real`, also used by `bench`) build on
+/// those clients. Only `sim/shell` and `quorateutl` depend on the server; `quorateutl` reuses its
+/// disk and configuration code.
 #[test]
 fn dependencies_point_down() {
     let allowed: &[(&str, &[&str])] = &[
@@ -114,13 +118,13 @@ fn dependencies_point_down() {
             .iter()
             .map(|(name, _)| (*name).to_string())
             .collect(),
-        "each crate has a place"
+        "every crate must be listed in this test"
     );
     for package in &packages {
         let (_, may_use) = allowed
             .iter()
             .find(|(name, _)| package.name == *name)
-            .expect("just compared");
+            .unwrap();
         for dependency in package
             .dependencies
             .iter()
@@ -137,11 +141,11 @@ fn dependencies_point_down() {
     }
 }
 
-/// `cargo install --locked` takes the crates that everything here is tested with.
+/// `cargo install --locked` must use the dependency versions that the workspace is tested with.
 #[test]
 fn the_package_for_cargo_install_has_the_versions_of_the_workspace() {
     let crates = |path: &str| -> BTreeSet<String> {
-        let lock = std::fs::read_to_string(root().join(path)).expect("a lock file");
+        let lock = std::fs::read_to_string(root().join(path)).unwrap();
         lock.split("[[package]]")
             .filter(|package| package.contains("\nchecksum = "))
             .map(|package| {
@@ -167,7 +171,7 @@ fn the_package_for_cargo_install_has_the_versions_of_the_workspace() {
 fn packages() -> Vec<cargo_metadata::Package> {
     let mut command = cargo_metadata::MetadataCommand::new();
     let metadata = command.current_dir(root()).no_deps().exec();
-    metadata.expect("cargo metadata").packages
+    metadata.unwrap().packages
 }
 
 #[test]
@@ -193,7 +197,7 @@ fn cargo_run_starts_a_member() {
 fn the_dist_profile_resets_every_lowered_opt_level() {
     let manifest = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let overrides = |profile: &str| -> Vec<(&str, &str)> {
-        let (_, rest) = manifest.split_once(profile).expect("the section exists");
+        let (_, rest) = manifest.split_once(profile).unwrap();
         let section = rest.lines().take_while(|line| !line.starts_with('['));
         section
             .filter_map(|line| line.split_once(".opt-level = "))
@@ -205,7 +209,7 @@ fn the_dist_profile_resets_every_lowered_opt_level() {
     assert_eq!(overrides("[profile.dist.package]"), reset);
 }
 
-/// Lines a source file may have. It only ever goes down.
+/// Maximum number of lines in a source file. Never raise this limit.
 const LINES_MAX: usize = 600;
 
 #[test]
@@ -213,10 +217,7 @@ fn source_files_stay_within_the_line_limit() {
     let mut pending = vec![root()];
     let mut checked = 0;
     while let Some(directory) = pending.pop() {
-        for entry in std::fs::read_dir(&directory)
-            .expect("a readable directory")
-            .flatten()
-        {
+        for entry in std::fs::read_dir(&directory).unwrap().flatten() {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
             if path.is_dir() {
@@ -224,10 +225,7 @@ fn source_files_stay_within_the_line_limit() {
                     pending.push(path);
                 }
             } else if name.ends_with(".rs") {
-                let lines = std::fs::read_to_string(&path)
-                    .expect("readable")
-                    .lines()
-                    .count();
+                let lines = std::fs::read_to_string(&path).unwrap().lines().count();
                 assert!(lines <= LINES_MAX, "{} has {lines} lines", path.display());
                 checked += 1;
             }
@@ -236,7 +234,7 @@ fn source_files_stay_within_the_line_limit() {
     assert!(checked > 50);
 }
 
-/// What an ordinary build links holds nothing of the simulated runtime: it comes in with `--cfg madsim` alone.
+/// madsim must be linked only into builds with `--cfg madsim`.
 #[test]
 fn madsim_is_absent_from_normal_builds() {
     let tree = |arguments: &[&str]| {
@@ -245,9 +243,9 @@ fn madsim_is_absent_from_normal_builds() {
             .args(["tree", "--prefix", "none", "--edges", "normal,build"])
             .args(arguments)
             .output()
-            .expect("cargo tree");
+            .unwrap();
         assert!(cargo.status.success(), "{cargo:?}");
-        String::from_utf8(cargo.stdout).expect("names of crates")
+        String::from_utf8(cargo.stdout).unwrap()
     };
     let ordinary = tree(&["--workspace"]);
     assert!(ordinary.contains("tokio v"), "{ordinary}");
@@ -261,7 +259,8 @@ fn madsim_is_absent_from_normal_builds() {
     assert!(simulated.contains("madsim-tokio v"), "{simulated}");
 }
 
-/// A crate that is packed for another machine leaves everything outside its own folder behind.
+/// A packaged crate contains only its own directory, so `include_str!` and `include_bytes!` must
+/// not refer to files outside it.
 #[test]
 fn published_crates_contain_their_included_files() {
     let packages = packages();
@@ -270,11 +269,11 @@ fn published_crates_contain_their_included_files() {
         if package.publish.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
-        let directory = package.manifest_path.parent().expect("it has a folder");
+        let directory = package.manifest_path.parent().unwrap();
         let mut pending = vec![directory.join("src").into_std_path_buf()];
         while let Some(path) = pending.pop() {
             if path.is_dir() {
-                let entries = std::fs::read_dir(&path).expect("a readable directory");
+                let entries = std::fs::read_dir(&path).unwrap();
                 pending.extend(entries.flatten().map(|entry| entry.path()));
                 continue;
             }
@@ -284,15 +283,16 @@ fn published_crates_contain_their_included_files() {
             if is_test || path.extension() != Some("rs".as_ref()) {
                 continue;
             }
-            let text = std::fs::read_to_string(&path).expect("readable");
+            let text = std::fs::read_to_string(&path).unwrap();
             for included in text.split("include_").skip(1).filter_map(|rest| {
                 let (kind, rest) = rest.split_once("!(\"")?;
                 (kind == "str" || kind == "bytes").then(|| rest.split('"').next())?
             }) {
-                // Links are followed when a crate is packed, `..` is not.
+                // `cargo package` follows symlinks, but does not include files reached through
+                // `..`.
                 let parent_segments = included.split('/').filter(|part| *part == "..").count();
-                let depth = path.parent().expect("a folder").strip_prefix(directory);
-                let depth = depth.expect("found in it").iter().count();
+                let depth = path.parent().unwrap().strip_prefix(directory);
+                let depth = depth.unwrap().iter().count();
                 assert!(parent_segments <= depth, "{}: {included}", path.display());
                 checked += 1;
             }

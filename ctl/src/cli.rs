@@ -1,6 +1,8 @@
-//! Arguments: clap reads them, by the rules and with the words of cobra, which etcdctl uses.
+//! Parses the command line with clap, following the rules and error messages of cobra, the Go
+//! library that etcdctl uses.
 //!
-//! What differs between the two is settled in `cobra`. The commands' own flags live with the commands.
+//! The `cobra` module adapts clap's behavior. Each command declares its own flags in its own
+//! module.
 
 use std::ffi::OsString;
 
@@ -23,12 +25,12 @@ struct Arguments {
     command: Command,
 }
 
-/// The commands and flags as they are declared.
+/// Returns clap's definition of all commands and flags, before the cobra adjustments.
 fn command_definition() -> clap::Command {
     Arguments::command()
 }
 
-/// Reads the arguments and carries out the command.
+/// Parses the arguments and runs the command.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let mut root = as_cobra(command_definition());
     let parsed = root.try_get_matches_from_mut(&arguments);
@@ -46,12 +48,13 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
         .enable_all()
         .build()?;
     let result = runtime.block_on(command.run(&context, command_definition));
-    // A thread may still be reading stdin; the command is over all the same.
+    // A thread may still be blocked reading stdin, so do not wait for it.
     runtime.shutdown_background();
     result
 }
 
-/// Help that was asked for, or words about a mistake.
+/// Prints help if it was requested or the subcommand is missing. Otherwise returns a usage error
+/// worded like cobra's.
 fn handle_parse_error(
     root: &mut clap::Command,
     arguments: &[OsString],
@@ -80,7 +83,7 @@ fn handle_parse_error(
     }
 }
 
-/// The command with sub-commands of its own that the arguments name.
+/// Returns the command group (a command with subcommands, such as `lease`) that the arguments name.
 fn find_command_group<'a>(
     root: &'a mut clap::Command,
     arguments: &[OsString],
@@ -98,7 +101,7 @@ mod tests {
     fn error(arguments: &[&str]) -> String {
         let arguments = [NAME].into_iter().chain(arguments.iter().copied());
         let error = as_cobra(command_definition()).try_get_matches_from(arguments);
-        format_usage_error(&error.expect_err("a mistake"))
+        format_usage_error(&error.unwrap_err())
     }
 
     #[test]

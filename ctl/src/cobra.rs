@@ -1,15 +1,16 @@
-//! The habits of cobra, which etcdctl uses, for commands that clap reads: how flags are read ([`as_cobra`]), and how
-//! mistakes are named ([`explain`]).
+//! Makes clap behave like cobra, the Go library that etcdctl uses: [`as_cobra`] adapts flag
+//! parsing, and [`format_usage_error`] adapts error messages.
 
 use clap::ArgAction;
 use clap::error::{ContextKind, ErrorKind};
 use quorate_etcd_cli::cobra::error_messages;
 use quorate_etcd_cli::go::number::parse_bool;
 
-/// The binary's name, in usage and errors.
+/// The binary name shown in usage text and error messages.
 pub(crate) const NAME: &str = "quoratectl";
 
-/// Makes a command read its flags as cobra does: `--flag=false` for booleans, anything after a flag that takes a value.
+/// Makes a command parse flags as cobra does: booleans accept `--flag=false`, and a flag's value
+/// may start with a hyphen.
 pub(crate) fn as_cobra(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|argument| match argument.get_action() {
         ArgAction::SetTrue => argument
@@ -28,12 +29,12 @@ pub(crate) fn as_cobra(command: clap::Command) -> clap::Command {
     command.mut_subcommands(as_cobra)
 }
 
-/// What clap says of a mistake beside its kind.
+/// Returns one detail of a clap error, such as the offending argument, as text.
 pub(crate) fn error_context(error: &clap::Error, kind: ContextKind) -> Option<String> {
     error.get(kind).map(ToString::to_string)
 }
 
-/// The mistake in cobra's words.
+/// Returns the message that cobra would print for this parse error.
 pub(crate) fn format_usage_error(error: &clap::Error) -> String {
     let argument = error_context(error, ContextKind::InvalidArg).unwrap_or_default();
     let flag = argument.split([' ', '=', '[']).next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! How a command ends when it does not end well: etcdctl's exit codes, and its words on stderr.
+//! Error reporting that matches etcdctl's exit codes and stderr messages.
 
 use std::fmt::Display;
 use std::io::{Write as _, stderr};
@@ -12,34 +12,35 @@ use crate::json::Json;
 /// etcdctl's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// The server refused, or something that has no code of its own.
+    /// The server rejected the request, or the error has no more specific code.
     General = 1,
-    /// No connection; some lease commands use it for all errors.
+    /// The connection failed. Some lease commands use this code for every error.
     Connection = 2,
-    /// What was read from stdin is not a request.
+    /// The input on stdin is not a valid request.
     Input = 3,
-    /// A flag has a value that is not supported.
+    /// A flag has an unsupported value.
     Feature = 4,
-    /// The server ended a watch.
+    /// The server canceled a watch, or a snapshot download failed.
     Interrupted = 5,
-    /// The arguments are wrong.
+    /// The command-line arguments are invalid.
     Arguments = 128,
 }
 
-/// How shells show the end of etcdctl when its output is closed.
+/// The exit code that shells report for a process killed by SIGPIPE, as etcdctl is when its stdout
+/// is closed.
 const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 
-/// The end of a command.
+/// The exit code and error output of a failed command.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// Of this command, or of a program that it has run.
+    /// The process exit code: an [`Exit`] value, or the exit code of a child process.
     code: u8,
-    /// Complete lines for stderr; empty when all has been said.
+    /// Newline-terminated text for stderr. Empty if there is nothing more to report.
     stderr: String,
 }
 
 impl Failure {
-    /// A failure that is reported as `Error: ` and the message.
+    /// Creates a failure that prints `Error: ` followed by the message.
     pub(crate) fn new(exit: Exit, message: impl Display) -> Self {
         Self {
             code: exit as u8,
@@ -47,7 +48,7 @@ impl Failure {
         }
     }
 
-    /// A failure whose words, possibly none, are complete.
+    /// Creates a failure that prints the given text verbatim. The text may be empty.
     pub(crate) fn raw(exit: Exit, stderr: String) -> Self {
         Self {
             code: exit as u8,
@@ -55,7 +56,7 @@ impl Failure {
         }
     }
 
-    /// The end of a program that was run, which is this command's, too.
+    /// Creates a failure that propagates the exit code of a child process.
     pub(crate) fn from_child_exit(code: i32, message: &str) -> Self {
         Self {
             code: u8::try_from(code).unwrap_or(u8::MAX),
@@ -63,26 +64,27 @@ impl Failure {
         }
     }
 
-    /// Wrong arguments.
+    /// Creates a failure for invalid command-line arguments.
     pub(crate) fn arguments(message: impl Display) -> Self {
         Self::new(Exit::Arguments, message)
     }
 
-    /// A call that failed.
+    /// Creates a failure for an RPC that returned an error.
     pub(crate) fn rpc(error: &ClientError) -> Self {
         Self::new(Exit::General, describe_error(error))
     }
 
-    /// Writes the words and gives the exit code.
+    /// Writes the error to stderr and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
-        // As in `complain`, but these are whole lines.
+        // Ignore write errors: if stderr is closed, the exit code still reports the failure.
         let _ = write!(stderr(), "{}", self.stderr);
         ExitCode::from(self.code)
     }
 }
 
 impl From<std::io::Error> for Failure {
-    /// Output that cannot be written. A reader that stops early, as `head` does, is no failure worth a message.
+    /// Converts an I/O error. A broken pipe, as when the output goes to `head`, exits without a
+    /// message.
     fn from(error: std::io::Error) -> Self {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             return Self {
@@ -94,8 +96,11 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// An error in Go's words: what etcd's client knows by name is its message alone; anything else shows its code. That
-/// no member could be reached is only a matter of time to etcdctl; the reason goes to stderr as a log line.
+/// Formats a client error as etcd's Go client does: an `etcdserver:` error is just its message, and
+/// any other gRPC status includes its code.
+///
+/// etcdctl reports a connection failure as "context deadline exceeded". This function does the
+/// same, and logs the real cause to stderr.
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
         ClientError::Connect(reason) => {
@@ -122,17 +127,18 @@ pub(crate) fn describe_error(error: &ClientError) -> String {
     }
 }
 
-/// A line on stderr. Where it is closed, the command goes on and its exit code tells; `eprintln` would panic.
+/// Writes a line to stderr. Unlike `eprintln!`, it does not panic if stderr is closed, so the
+/// command can still finish and return its exit code.
 pub(crate) fn print_stderr(line: impl Display) {
     let _ = writeln!(stderr(), "{line}");
 }
 
-/// A line of JSON on stderr, shaped as etcdctl's log lines.
+/// Writes a JSON log line with one extra field to stderr, in etcdctl's log format.
 pub(crate) fn log_line(level: &str, message: &str, name: &str, value: &str) {
     log_fields(level, message, &[(name, value.to_owned())]);
 }
 
-/// The same with any number of fields.
+/// Writes a JSON log line with any number of extra fields to stderr, in etcdctl's log format.
 pub(crate) fn log_fields(level: &str, message: &str, fields: &[(&str, String)]) {
     let mut line = Json::object()
         .field("level", Json::text(level))

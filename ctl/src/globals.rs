@@ -1,6 +1,7 @@
-//! The flags of every command, their `ETCDCTL_` variables, and the session that they lead to.
+//! Global flags, their `ETCDCTL_*` environment variables, and the client session built from them.
 //!
-//! A flag and its variable together are fatal. A variable whose value cannot be read is passed over, as etcdctl does.
+//! As in etcdctl, setting both a flag and its variable is a fatal error, and a variable with an
+//! invalid value is ignored.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::failure::{Exit, Failure, describe_error, log_line, print_stderr};
 use crate::output::{Format, Printer};
 use crate::password;
 
-/// Flags of every command.
+/// Flags that every command accepts.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global flags")]
 pub(crate) struct GlobalFlags {
@@ -86,7 +87,8 @@ pub(crate) struct GlobalFlags {
     discovery_srv_name: String,
 }
 
-/// The names of the flags in order; `ETCDCTL_` and the name in capitals is the variable.
+/// The global flags in alphabetical order. Each has an environment variable: `dial-timeout` is
+/// `ETCDCTL_DIAL_TIMEOUT`.
 const FLAG_NAMES: [&str; 21] = [
     "auth-jwt-token",
     "cacert",
@@ -111,13 +113,13 @@ const FLAG_NAMES: [&str; 21] = [
     "write-out",
 ];
 
-/// An integer flag's value, with pflag's prefixes.
+/// Parses an integer flag as Go's pflag does, accepting base prefixes such as `0x`.
 pub(crate) fn parse_int_flag(text: &str) -> Result<i64, GoParseError> {
     parse_int(text, 0)
 }
 
 impl GlobalFlags {
-    /// Takes a value from a variable.
+    /// Sets the flag `name` from the value of its environment variable.
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let text = || value.to_string();
         match name {
@@ -142,12 +144,12 @@ impl GlobalFlags {
             "password" => self.password = text(),
             "user" => self.user = text(),
             "write-out" => self.write_out = text(),
-            _ => unreachable!("a name of the list"),
+            _ => unreachable!("the flag name is in FLAG_NAMES"),
         }
         Ok(())
     }
 
-    /// The value as `--debug` shows it.
+    /// Returns the value of the flag `name` as `--debug` prints it.
     fn format_value(&self, name: &str) -> String {
         let optional = |value: &Option<String>| value.clone().unwrap_or_default();
         match name {
@@ -172,20 +174,21 @@ impl GlobalFlags {
             "password" => self.password.clone(),
             "user" => self.user.clone(),
             "write-out" => self.write_out.clone(),
-            _ => unreachable!("a name of the list"),
+            _ => unreachable!("the flag name is in FLAG_NAMES"),
         }
     }
 
     fn endpoint_list(&self) -> Vec<String> {
         let texts = self.endpoints.iter().flat_map(|text| text.split(','));
-        // etcdctl reads the list as CSV, so quotes that no shell has removed do no harm.
+        // etcdctl parses the list as CSV, so it accepts quotes that the shell did not remove.
         texts
             .map(|text| text.trim().trim_matches('"').trim().to_string())
             .filter(|text| !text.is_empty())
             .collect()
     }
 
-    /// The calling user, unless a token names it. Asks for the password if there is none.
+    /// Returns the user to authenticate as, or `None` if `--user` is unset or a JWT token is given.
+    /// Prompts for the password if no flag supplies it.
     fn credentials(&self) -> Result<Option<User>, Failure> {
         if self.user.is_empty() || !self.auth_jwt_token.is_empty() {
             return Ok(None);
@@ -203,7 +206,7 @@ impl GlobalFlags {
         }))
     }
 
-    /// How servers are recognised.
+    /// Builds the transport security settings (plaintext or TLS) from the flags.
     fn security(&self) -> Result<Security, Failure> {
         let files = [
             ("cert", &self.cert),
@@ -232,13 +235,14 @@ impl GlobalFlags {
             ..TlsInfo::default()
         };
         Security::tls(&info).map_err(|error| match error {
-            // Go does not say in which file.
+            // Omit the file name, to match Go's error message.
             TlsError::Content { words: message, .. } => Failure::arguments(message),
             other => Failure::arguments(other),
         })
     }
 
-    /// Where the servers are: DNS says it, or `--endpoints`.
+    /// Returns the endpoints from DNS SRV discovery, or from `--endpoints` if discovery is off or
+    /// finds no usable endpoint.
     async fn resolve_endpoints(
         &self,
         resolver: impl FnOnce() -> SrvResolver,
@@ -281,7 +285,8 @@ impl GlobalFlags {
         Ok(endpoints)
     }
 
-    /// Whose certificate is expected: the domain's that named the servers, if it is not trusted blindly.
+    /// Returns the name that server certificates must match: the `--discovery-srv` domain, or an
+    /// empty string (no override) with `--insecure-discovery`.
     fn server_name(&self) -> &str {
         if self.insecure_discovery {
             ""
@@ -291,41 +296,42 @@ impl GlobalFlags {
     }
 }
 
-/// How long a command may take.
+/// The timeout that a command applies to each RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallTimeout {
-    /// `--command-timeout`.
+    /// Use the value of `--command-timeout`.
     FromFlag,
-    /// So long, whatever `--command-timeout` says.
+    /// Use this timeout and ignore `--command-timeout`.
     Fixed(Duration),
-    /// Until it is done.
+    /// Wait indefinitely.
     Unlimited,
 }
 
-/// The global flags as given; becomes a [`Session`] when a command has read its own arguments.
+/// The parsed global flags. A command validates its own arguments, then opens a [`Session`] from
+/// this context.
 #[derive(Debug)]
 pub(crate) struct Context {
     flags: GlobalFlags,
-    /// The flags that stood on the command line.
+    /// Names of the global flags that were set on the command line.
     explicit_flags: Vec<&'static str>,
 }
 
-/// A client and a printer.
+/// The client and output settings that a command works with.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Asks.
+    /// The client for the configured endpoints.
     pub(crate) client: Client,
-    /// Shows.
+    /// Prints responses in the format chosen by `--write-out`.
     pub(crate) printer: Printer,
-    /// `--dial-timeout`.
+    /// The value of `--dial-timeout`.
     pub(crate) dial_timeout: Duration,
 }
 
-/// Another cluster than the one that the global flags name.
+/// Connection settings for a second cluster, the destination of `make-mirror`.
 #[derive(Debug)]
 pub(crate) struct Destination {
     pub(crate) endpoint: String,
-    /// Certificate, key and authorities; empty ones are not given.
+    /// Paths of the client certificate, its key and the CA bundle. An empty path means unset.
     pub(crate) files: [String; 3],
     pub(crate) insecure_transport: bool,
     pub(crate) user: String,
@@ -333,7 +339,7 @@ pub(crate) struct Destination {
 }
 
 impl Context {
-    /// Remembers which flags were given.
+    /// Creates a context and records which flags were set on the command line.
     pub(crate) fn new(flags: GlobalFlags, matches: &ArgMatches) -> Self {
         let is_given = |name: &&str| {
             matches.value_source(&name.replace('-', "_")) == Some(ValueSource::CommandLine)
@@ -345,7 +351,8 @@ impl Context {
         }
     }
 
-    /// The flags of this command line by which another command reaches the same servers, but for the password.
+    /// Returns the TLS and user flags from this command line, so that a suggested command can
+    /// connect to the same servers. The password is omitted.
     pub(crate) fn connection_flags(&self) -> Vec<String> {
         let needed = ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"];
         let given = needed
@@ -362,25 +369,27 @@ impl Context {
         given.map(flag).collect()
     }
 
-    /// `--command-timeout` for a command that takes its time unless it is said.
+    /// Returns `--command-timeout` only if it was set on the command line, for commands that have
+    /// no timeout by default.
     pub(crate) fn explicit_command_timeout(&self) -> Option<Duration> {
         let is_given = self.explicit_flags.contains(&"command-timeout");
         is_given.then_some(self.flags.command_timeout)
     }
 
-    /// The calling user, as flag or variable say; empty if none is named.
+    /// Returns the user name from `ETCDCTL_USER` or `--user`, or an empty string if neither is set.
     pub(crate) fn user_name(&self) -> String {
         let user = std::env::var(env_var_name("user")).unwrap_or_else(|_| self.flags.user.clone());
         user.split(':').next().unwrap_or_default().to_owned()
     }
 
-    /// Reads the environment, checks all, and makes a client. Nothing is connected yet, unless a user must be
-    /// authenticated.
+    /// Applies the environment variables, validates the settings and creates a session. The client
+    /// connects lazily, unless it must authenticate a user.
     pub(crate) async fn open(&self, timeout: CallTimeout) -> Result<Session, Failure> {
         self.open_with(timeout, &[]).await
     }
 
-    /// As [`Context::open`], with further variables that are not worth a warning.
+    /// Like [`Context::open`], but does not warn that `known_variables` are unrecognized
+    /// environment variables.
     pub(crate) async fn open_with(
         &self,
         timeout: CallTimeout,
@@ -412,7 +421,8 @@ impl Context {
         })
     }
 
-    /// A client of another cluster, with the same patience for connections and messages.
+    /// Creates a client for a second cluster, reusing the global dial timeout, keepalive settings
+    /// and message size limits.
     pub(crate) async fn open_destination(&self, other: Destination) -> Result<Client, Failure> {
         let mut flags = self.flags.clone();
         self.apply_environment(&mut flags, &[])?;
@@ -453,7 +463,7 @@ impl Context {
             }
             let value = value.to_string_lossy();
             if !value.is_empty() {
-                // etcdctl goes on with the default.
+                // Like etcdctl, keep the default if the value is invalid.
                 let _ = flags.set(name, &value);
             }
         }
@@ -502,7 +512,7 @@ fn config(flags: &GlobalFlags, texts: &[String], timeout: CallTimeout) -> Result
     })
 }
 
-/// Makes the client, and logs in if a user is named.
+/// Creates the client, and authenticates if a user is configured.
 async fn connect(config: Config) -> Result<Client, Failure> {
     let to_failure = |error: ClientError| match error {
         ClientError::NoEndpoints => {

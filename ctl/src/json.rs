@@ -1,12 +1,12 @@
-//! JSON as Go's `encoding/json` writes it: members in their order, zero values left out where they are optional, 64-bit
-//! numbers as numbers, bytes as base64, `<`, `>` and `&` escaped.
+//! A JSON writer that matches Go's `encoding/json`: fields keep their order, optional fields omit
+//! zero values, 64-bit integers are numbers, bytes are base64, and `<`, `>` and `&` are escaped.
 
 use std::fmt::Write;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// Finished JSON, and whether it is what Go's `omitempty` leaves out.
+/// An encoded JSON value, and whether Go's `omitempty` would omit it.
 #[derive(Clone, Debug)]
 pub(crate) struct Json {
     text: String,
@@ -14,7 +14,7 @@ pub(crate) struct Json {
 }
 
 impl Json {
-    /// A string.
+    /// Encodes a string.
     pub(crate) fn text(text: impl AsRef<str>) -> Self {
         let text = text.as_ref();
         let mut json = String::from('"');
@@ -28,7 +28,8 @@ impl Json {
                 '\x08' => json.push_str("\\b"),
                 '\x0c' => json.push_str("\\f"),
                 '\0'..' ' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                    write!(json, "\\u{:04x}", u32::from(character)).expect("memory takes it");
+                    write!(json, "\\u{:04x}", u32::from(character))
+                        .expect("writing to a String cannot fail");
                 }
                 character => json.push(character),
             }
@@ -40,7 +41,7 @@ impl Json {
         }
     }
 
-    /// A number of any size.
+    /// Encodes an integer.
     pub(crate) fn number(number: impl Into<i128>) -> Self {
         let number = number.into();
         Self {
@@ -49,7 +50,7 @@ impl Json {
         }
     }
 
-    /// `true` or `false`.
+    /// Encodes a boolean.
     pub(crate) fn flag(flag: bool) -> Self {
         Self {
             text: flag.to_string(),
@@ -57,7 +58,7 @@ impl Json {
         }
     }
 
-    /// Bytes as base64.
+    /// Encodes bytes as a base64 string.
     pub(crate) fn bytes(bytes: &[u8]) -> Self {
         Self {
             text: format!("\"{}\"", STANDARD.encode(bytes)),
@@ -65,7 +66,6 @@ impl Json {
         }
     }
 
-    /// `null`.
     pub(crate) fn null() -> Self {
         Self {
             text: "null".to_string(),
@@ -73,7 +73,7 @@ impl Json {
         }
     }
 
-    /// Values in order.
+    /// Encodes an array.
     pub(crate) fn list(items: impl IntoIterator<Item = Self>) -> Self {
         let items: Vec<String> = items.into_iter().map(|item| item.text).collect();
         Self {
@@ -82,13 +82,13 @@ impl Json {
         }
     }
 
-    /// A nil slice of Go is `null`, not `[]`.
+    /// Encodes an array, or `null` if there are no items, as Go does for a nil slice.
     pub(crate) fn list_or_null(items: impl IntoIterator<Item = Self>) -> Self {
         let list = Self::list(items);
         if list.is_empty { Self::null() } else { list }
     }
 
-    /// Starts an object.
+    /// Returns a builder for an object.
     pub(crate) fn object() -> Object {
         Object::default()
     }
@@ -100,20 +100,20 @@ impl std::fmt::Display for Json {
     }
 }
 
-/// An object that is being written.
+/// A builder for a JSON object.
 #[derive(Debug, Default)]
 pub(crate) struct Object {
     members: Vec<String>,
 }
 
 impl Object {
-    /// Adds a member.
+    /// Adds a field.
     pub(crate) fn field(mut self, name: &str, value: Json) -> Self {
         self.members.push(format!("\"{name}\":{}", value.text));
         self
     }
 
-    /// Adds a member unless it is empty.
+    /// Adds a field unless it has a zero value, like Go's `omitempty`.
     pub(crate) fn optional(self, name: &str, value: Json) -> Self {
         if value.is_empty {
             self
@@ -122,7 +122,7 @@ impl Object {
         }
     }
 
-    /// Adds a message if there is one.
+    /// Adds a field for a nested protobuf message, if the message is present.
     pub(crate) fn message(self, name: &str, value: Option<Json>) -> Self {
         match value {
             Some(value) => self.field(name, value),
@@ -130,7 +130,7 @@ impl Object {
         }
     }
 
-    /// The finished object.
+    /// Finishes the object and returns it as a [`Json`] value.
     pub(crate) fn end(self) -> Json {
         Json {
             text: self.finish(),
@@ -138,7 +138,7 @@ impl Object {
         }
     }
 
-    /// The text.
+    /// Finishes the object and returns its JSON text.
     pub(crate) fn finish(self) -> String {
         format!("{{{}}}", self.members.join(","))
     }

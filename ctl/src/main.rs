@@ -1,4 +1,5 @@
-//! quoratectl: the command line client, equal to etcdctl 3.7.4 in arguments, output and exit codes.
+//! quoratectl: a command-line client with the same arguments, output and exit codes as etcdctl
+//! 3.7.4.
 //!
 //! ```text
 //!   arguments ─► cli ─► commands/* ─► Session (globals) ─► net::client ─► a server
@@ -6,8 +7,8 @@
 //!                          └─► output: simple, fields, json, table, protobuf
 //! ```
 //!
-//! What to ask and what to print is decided here; how to reach a server is the client library's business. What etcdctl
-//! can do and this version cannot is refused with words, never accepted and ignored.
+//! This crate builds requests and formats responses; the client library manages connections. An
+//! unsupported etcdctl feature is rejected with an error, never silently ignored.
 #![forbid(unsafe_code)]
 
 mod cli;

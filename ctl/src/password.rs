@@ -1,15 +1,16 @@
-//! Passwords that are not on the command line.
+//! Reads passwords from the terminal or from stdin.
 
 use std::io::BufRead;
 
 use crate::failure::{Exit, Failure};
 
-/// A new password for a user: asked for twice on the terminal, or the first word of stdin.
+/// Reads a new password for `user`: prompts twice on the terminal if `interactive`, and otherwise
+/// takes the first word of stdin.
 pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure> {
     if !interactive {
         let mut line = String::new();
         std::io::stdin().lock().read_line(&mut line)?;
-        // PowerShell writes a byte-order mark into its pipes.
+        // PowerShell starts piped text with a byte-order mark.
         return Ok(line
             .trim_start_matches('\u{feff}')
             .split_whitespace()
@@ -29,7 +30,7 @@ pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure>
     Ok(password)
 }
 
-/// The password of the user that the command is to be carried out as.
+/// Prompts for the password of the user given with `--user`.
 pub(crate) fn prompt_for_login() -> Result<String, Failure> {
     read_from_terminal("Password: ").map_err(|message| Failure::new(Exit::General, message))
 }

@@ -1,9 +1,9 @@
-//! Keys and range ends as requests have them.
+//! Builds the `key` and `range_end` fields of etcd requests.
 
-/// The range end that means "all keys from the first one on".
+/// The `range_end` that makes a range unbounded above.
 pub(crate) const NO_END: &[u8] = b"\0";
 
-/// The end of the range of all keys with a prefix.
+/// Returns the exclusive end of the range of keys that start with `prefix`.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff);
     match last {
@@ -16,7 +16,8 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Key and end of all keys with a prefix; no prefix means all keys.
+/// Returns the `(key, range_end)` that covers all keys with `prefix`. An empty prefix covers every
+/// key.
 pub(crate) fn prefix_range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     if prefix.is_empty() {
         return from_key_range(prefix);
@@ -25,13 +26,14 @@ pub(crate) fn prefix_range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     (prefix, end)
 }
 
-/// Key and end of all keys from one on.
+/// Returns the `(key, range_end)` that covers all keys greater than or equal to `key`.
 pub(crate) fn from_key_range(key: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let key = if key.is_empty() { vec![0] } else { key };
     (key, NO_END.to_vec())
 }
 
-/// Key and end as `--prefix`, `--from-key` or a second argument say; without any of them, the key alone.
+/// Returns the `(key, range_end)` selected by `--prefix`, `--from-key` or an explicit range end.
+/// With none of these, the range is the single key.
 pub(crate) fn key_range(
     key: Vec<u8>,
     range_end: Option<Vec<u8>>,

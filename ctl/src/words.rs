@@ -1,10 +1,11 @@
-//! Lines of stdin as words.
+//! Splits a line of input into shell-like words, as etcdctl does.
 
 use quorate_etcd_cli::go::quote::unquote_prefix;
 
 use crate::failure::{Exit, Failure};
 
-/// Splits a line into words: `"double quoted"` with escapes, `'single quoted'` as it stands, or anything without a blank.
+/// Splits a line into words. A word is `"double quoted"` with Go escapes, `'single quoted'` without
+/// escapes, or a run of non-whitespace bytes.
 pub(crate) fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
     let is_blank = |byte: &u8| matches!(byte, b'\t' | b'\n' | 0x0c | b'\r' | b' ');
     let mut words = Vec::new();
@@ -20,7 +21,7 @@ pub(crate) fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
             _ => Some(rest.iter().position(is_blank).unwrap_or(rest.len())),
         };
         let Some(length) = length else {
-            // A blank, or a quote that is never closed, which etcdctl passes over, too.
+            // Skip whitespace. Like etcdctl, also skip a quote that is never closed.
             rest = &rest[1..];
             continue;
         };
@@ -38,7 +39,8 @@ pub(crate) fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
     Ok(words)
 }
 
-/// From the opening to the closing quote.
+/// Returns the length of the double-quoted string at the start of `text`, including both quotes, or
+/// `None` if it is unterminated.
 fn quoted_length(text: &[u8]) -> Option<usize> {
     let mut at = 1;
     loop {
@@ -55,10 +57,10 @@ mod tests {
     use super::*;
 
     fn words(line: &str) -> Vec<String> {
-        let words = split_words(line.as_bytes()).expect("a legal line");
+        let words = split_words(line.as_bytes()).unwrap();
         words
             .into_iter()
-            .map(|word| String::from_utf8(word).expect("UTF-8"))
+            .map(|word| String::from_utf8(word).unwrap())
             .collect()
     }
 

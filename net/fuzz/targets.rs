@@ -1,23 +1,24 @@
-//! What the fuzzer calls, and what `tests/fuzz_seeds.rs` calls with the saved inputs.
+//! Fuzz targets, shared by the fuzzer and by `tests/fuzz_seeds.rs`, which replays the saved inputs.
 //!
-//! A target panics when a property does not hold; that it does not panic otherwise is the first property.
+//! A target panics when a property is violated. Any other panic is also a bug.
 
 use bytes::BytesMut;
 use quorate_core::MemberId;
 use quorate_net::peer::{Decoder, Stream};
 use quorate_proto::raftpb::{Message, MessageType};
 
-/// What a stream came to: its messages, and whether it may go on.
+/// The messages decoded from a stream, and whether decoding finished without an error.
 type Decoded = (Vec<Message>, bool);
 
-/// Decodes the bytes of a peer's stream.
+/// Fuzzes the decoder of peer streams.
 ///
 /// ```text
 /// input = flags, then the stream
-/// flags   bit 0: the msgapp stream, else the message stream;  the rest: the length of a piece, less one
+/// flags   bit 0: 1 for the msgapp stream, 0 for the message stream;  bits 1-7: chunk size - 1
 /// ```
 ///
-/// How the bytes are cut on their way does not change what they mean, and what was decoded can be sent on.
+/// Checks that the result does not depend on how the input is split into chunks, and that decoded
+/// messages survive an encode and decode round trip.
 pub(crate) fn peer_frames(input: &[u8]) {
     let Some((&flags, bytes)) = input.split_first() else {
         return;
@@ -27,7 +28,7 @@ pub(crate) fn peer_frames(input: &[u8]) {
     let chunked = decode(stream, bytes, usize::from(flags >> 1) + 1);
     assert!(
         messages == chunked.0 && is_valid == chunked.1,
-        "the cuts change what the bytes mean"
+        "the decoded messages depend on the chunk size"
     );
     let mut encoded = BytesMut::new();
     for message in &messages {
@@ -39,7 +40,7 @@ pub(crate) fn peer_frames(input: &[u8]) {
     let round_trip = decode(stream, &encoded, encoded.len());
     assert!(
         messages == round_trip.0 && round_trip.1,
-        "a message changes when it is sent on"
+        "a message changed in an encode and decode round trip"
     );
 }
 

@@ -15,7 +15,8 @@ use http::{Method, Request};
 use hyper::body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Takes as long as the client asks, and must stop when the client disconnects.
+/// The CPU profiling endpoint. It runs for as long as the client requests, so it must be canceled
+/// when the client disconnects.
 const CPU_PROFILE: &str = "/debug/pprof/profile";
 
 /// Links one connection's stream to its request handler. Clones share the state.
@@ -25,7 +26,8 @@ pub struct HalfClose(Arc<State>);
 #[derive(Debug, Default)]
 struct State {
     guards: AtomicUsize,
-    /// A response is ready but not flushed. EOF would make hyper discard the rest of it.
+    /// Whether a response is ready but not yet flushed. EOF would make hyper discard the rest of
+    /// it.
     needs_flush: AtomicBool,
     reader: AtomicWaker,
 }
@@ -79,7 +81,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfCloseStream<S> {
         let result = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         let is_eof = match &result {
             Ok(()) => buffer.filled().len() == before,
-            // TLS without close_notify.
+            // A TLS peer closed the connection without sending close_notify.
             Err(error) => error.kind() == io::ErrorKind::UnexpectedEof,
         };
         if is_eof {

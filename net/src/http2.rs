@@ -1,7 +1,7 @@
-//! What one HTTP/2 connection may ask of a server's memory, and how much of that a busy client of etcd needs.
+//! HTTP/2 flow control windows and limits that bound the server memory used by one connection.
 //!
-//! A limit that is exceeded ends the connection, and with it every call and watch on it. So each is far above what
-//! clients do by themselves, and what hostile ones reach below it is still bounded.
+//! Exceeding a limit closes the connection, including all its calls and watches. Each limit is
+//! therefore far above the needs of a busy etcd client, but still bounds the cost of a hostile one.
 
 use std::sync::Arc;
 
@@ -11,43 +11,50 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 
-/// What may be sent on a stream before it is read: most of the largest value, so that a client far away does not wait for
-/// each part of one.
+/// Flow control window of one stream. It holds most of a maximum-size value, so a client on a
+/// high-latency link rarely waits for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// What may be sent on all streams of a connection before it is read.
+/// Flow control window shared by all streams of a connection.
 ///
-/// Half of it is also what the HTTP/2 library lets unread messages cost beside their own bytes, each as if it had 256.
-/// The smallest message has five: a stream full of them costs fifty times its window. So much goes into half of this,
-/// and a client may renew any number of leases at once while the member waits for its leader.
+/// The `h2` crate also limits the overhead of unread messages to half of this window, counting each
+/// as 256 bytes. The smallest gRPC message has 5 bytes, so a stream full of them counts as about 50
+/// times its window. That fits in the limit, so a client can queue any number of lease renewals
+/// while the member waits for its leader.
 pub const CONNECTION_WINDOW_BYTES: u32 = 128 * 1024 * 1024;
 
-/// Calls that are cancelled before anybody has looked at them: all that a client began and gave up while the member
-/// stood still. Each costs as much as one that is open, and a member's turns bound what they cost others.
+/// Maximum number of calls that a client has canceled before the server accepted them.
+///
+/// Such calls accumulate when a client times out while the member is stalled. Each costs as much as
+/// an open call, and time slicing bounds their effect on other connections.
 pub const CANCELLED_CALLS_MAX: usize = 16_384;
 
-/// Frames that are wrong for their stream, and calls beyond those that may be open, in the whole life of a connection. Those
-/// that come late count, too: the body of a call that was refused long ago. They cost no memory. To end a connection with all
-/// its calls takes its thread milliseconds, which must come seldom.
+/// Maximum number of stream errors over the lifetime of a connection: frames that are invalid for
+/// their stream, and calls beyond the concurrency limit.
+///
+/// Late frames also count, such as the body of a call that was already rejected. The limit is high
+/// because these errors use no memory, whereas closing a connection with all its calls blocks the
+/// thread for milliseconds.
 pub const STREAM_ERRORS_MAX: usize = 1 << 20;
 
-/// The headers of one call, counted as in RFC 9113: tokens that list the groups of a user have tens of kilobytes.
+/// Maximum header size of one call, as defined in RFC 9113. Tokens that list a user's groups can be
+/// tens of kilobytes long.
 pub const HEADER_BYTES_MAX: u32 = 1024 * 1024;
 
-/// Headers of more than this are large.
+/// Header size above which a call is charged to the connection's [`HeaderBudget`].
 const LARGE_HEADER_BYTES: usize = 16 * 1024;
 
-/// What calls with large headers may hold together on one connection.
+/// Total size of large headers that the open calls of one connection may hold.
 const LARGE_HEADERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What the standard adds for each header.
+/// Bytes that RFC 9113 adds to the size of each header field.
 const HEADER_OVERHEAD: usize = 32;
 
-/// Room for the large headers of one connection.
+/// Per-connection memory budget for calls with large headers.
 #[derive(Clone, Debug)]
 pub struct HeaderBudget(Arc<Semaphore>);
 
-/// Room that a call has taken, for as long as it keeps its headers.
+/// A call's share of the [`HeaderBudget`], released when the request is dropped.
 #[derive(Clone, Debug)]
 struct HeaderPermit {
     _permit: Arc<OwnedSemaphorePermit>,
@@ -60,7 +67,8 @@ impl Default for HeaderBudget {
 }
 
 impl HeaderBudget {
-    /// Whether there is room for the headers of this call, which then has it.
+    /// Reserves budget for the request's headers if they are large. Returns `false` if the budget
+    /// is exhausted.
     pub fn admit<B>(&self, request: &mut Request<B>) -> bool {
         let headers = request.headers().iter();
         let bytes: usize = headers
@@ -80,7 +88,7 @@ impl HeaderBudget {
     }
 }
 
-/// The answer to a call that was not admitted.
+/// Returns the error response for a call that [`HeaderBudget::admit`] rejected.
 pub fn refuse_headers(is_grpc: bool) -> Response<Body> {
     if is_grpc {
         let text = "quorate: too many calls with large headers on one connection";
@@ -100,7 +108,7 @@ mod tests {
         Request::builder()
             .header("authorization", token)
             .body(())
-            .expect("it is legal")
+            .unwrap()
     }
 
     #[test]
@@ -111,7 +119,10 @@ mod tests {
             .iter_mut()
             .filter_map(|call| budget.admit(call).then_some(()));
         assert_eq!(admitted.count(), 16);
-        assert!(budget.admit(&mut call(16_000)), "small ones need none");
+        assert!(
+            budget.admit(&mut call(16_000)),
+            "small headers need no budget"
+        );
         calls.truncate(15);
         assert!(budget.admit(&mut call(1_000_000)));
     }

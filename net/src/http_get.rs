@@ -1,4 +1,4 @@
-//! Pages that a server serves to anyone beside its calls, such as `/metrics`.
+//! Minimal HTTP/1.1 client for a server's non-gRPC endpoints, such as `/metrics`.
 
 use std::error::Error;
 
@@ -10,11 +10,12 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Reads a page of the server at the other end of a new connection. HTTP/1.1, since etcd takes HTTP/2 without TLS for
-/// calls only.
+/// Sends `GET path` over a new connection and returns the complete response. Uses HTTP/1.1, because
+/// etcd accepts plaintext HTTP/2 only for gRPC.
 ///
 /// # Errors
-/// When the connection ends before the page does. A page that says that there is none is a page.
+/// If the connection closes before the response is complete. An HTTP error status such as 404 is
+/// returned as a normal response.
 pub async fn fetch<S>(
     stream: S,
     host: &str,

@@ -1,7 +1,7 @@
-//! What Quorate says over the network: gRPC stubs of the client API and the transport between members.
+//! Quorate's networking: gRPC stubs, a client library, the peer transport and TLS.
 //!
-//! The wire is etcd's on both sides. Nothing here decides anything about the store or about consensus: messages come in
-//! as bytes and leave as types, or the other way round.
+//! Both the client and the peer protocol are wire-compatible with etcd. This crate only encodes,
+//! decodes and transfers messages; it contains no storage or consensus logic.
 #![forbid(unsafe_code)]
 
 pub mod client;

@@ -1,7 +1,7 @@
-//! Services that DNS lists: hosts that offer `_service._tcp.domain` have an SRV record there.
+//! Service discovery through DNS SRV records (`_service._tcp.domain`).
 //!
-//! The name servers are the system's (`/etc/resolv.conf`). Nothing here looks up the addresses of what was found, and
-//! nothing is trusted on account of it: certificates are another module's business.
+//! Queries go to the system's name servers (`/etc/resolv.conf`). This module neither resolves the
+//! discovered hosts to addresses nor authenticates them; `tls` verifies their certificates.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,30 +14,30 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::RData;
 use hickory_resolver::system_conf::read_system_conf;
 
-/// Asked where there is no `/etc/resolv.conf`, as in Go.
+/// Name servers to query if there is no `/etc/resolv.conf`, as in Go.
 const FALLBACK_SERVERS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::LOCALHOST),
     IpAddr::V6(Ipv6Addr::LOCALHOST),
 ];
 
-/// Name servers that can be asked for services.
+/// A DNS resolver for SRV records.
 #[derive(Debug)]
 pub struct SrvResolver {
     resolver: TokioResolver,
-    /// The name server that errors name.
+    /// The name server to report in error messages.
     server: SocketAddr,
 }
 
-/// Where a service is offered.
+/// The host and port of one SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SrvTarget {
-    /// As the record names it: a whole name ends with a dot.
+    /// The host name as it appears in the record. A fully qualified name ends with a dot.
     pub host: String,
-    /// The port.
+    /// The port of the service.
     pub port: u16,
 }
 
-/// No name server knows where a service is offered; in Go's words.
+/// A failed SRV lookup. The message has the same format as Go's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("lookup {name} on {server}: {reason}")]
 pub struct LookupError {
@@ -47,10 +47,10 @@ pub struct LookupError {
 }
 
 impl SrvResolver {
-    /// The system's name servers.
+    /// Creates a resolver that uses the system's name servers.
     ///
     /// # Panics
-    /// Never: only a resolver that is to speak TLS can fail to be made.
+    /// Never in practice: building a resolver can fail only for DNS over TLS, which is not used.
     pub fn system() -> Self {
         let (config, options) = read_system_conf().unwrap_or_else(|_| {
             let servers = FALLBACK_SERVERS.map(NameServerConfig::udp_and_tcp).to_vec();
@@ -60,10 +60,10 @@ impl SrvResolver {
         Self::new(config, options)
     }
 
-    /// One name server, at a known address.
+    /// Creates a resolver that queries only `server`.
     ///
     /// # Panics
-    /// Never, as [`Self::system`].
+    /// Never in practice; see [`Self::system`].
     pub fn at(server: SocketAddr) -> Self {
         let mut connection = ConnectionConfig::udp();
         connection.port = server.port();
@@ -83,15 +83,15 @@ impl SrvResolver {
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let resolver = builder.with_options(options).build();
         Self {
-            resolver: resolver.expect("it speaks plain text"),
+            resolver: resolver.expect("a resolver without TLS always builds"),
             server,
         }
     }
 
-    /// All hosts that offer a service in a domain, the preferred ones first.
+    /// Returns the SRV targets of `service` in `domain`, ordered by priority and then by weight.
     ///
     /// # Errors
-    /// When no host does, or no name server can tell.
+    /// If there are no records or the query fails.
     pub async fn lookup(&self, service: &str, domain: &str) -> Result<Vec<SrvTarget>, LookupError> {
         let name = format!("_{service}._tcp.{domain}");
         let lookup_error = |reason: String| LookupError {
@@ -136,7 +136,8 @@ impl SrvResolver {
     }
 }
 
-/// What etcd calls a service: with TLS it has another name, and clusters in one domain differ by a suffix.
+/// Returns etcd's SRV service name: `service`, then `-ssl` for TLS, then an optional suffix that
+/// distinguishes clusters in the same domain.
 pub fn service_name(service: &str, is_tls: bool, suffix: &str) -> String {
     let tls = if is_tls { "-ssl" } else { "" };
     let dash = if suffix.is_empty() { "" } else { "-" };

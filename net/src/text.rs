@@ -1,18 +1,18 @@
-//! Text files as people save them: in UTF-8 or UTF-16, with or without a byte-order mark.
+//! Decodes text files in UTF-8 or UTF-16, with or without a byte-order mark.
 //!
-//! Everything that reads a file for its text reads it through here: configurations, certificates and keys in PEM,
-//! passwords. What no encoding explains is refused with the line that it stands in, never guessed.
+//! All text files are read through this module: configuration, PEM certificates and keys, and
+//! passwords. Invalid input is rejected with its line number; other encodings are never guessed.
 
 pub use crate::compat::text::*;
 use std::borrow::Cow;
 use std::fmt;
 
-/// Why bytes are no text.
+/// Error for input that is neither valid UTF-8 nor valid UTF-16.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodingError {
-    /// Where, counted from 1.
+    /// Line number of the invalid input, starting at 1.
     line: usize,
-    /// What stands there.
+    /// Description of the invalid input.
     reason: String,
 }
 
@@ -31,17 +31,17 @@ impl fmt::Display for EncodingError {
 
 impl std::error::Error for EncodingError {}
 
-/// The text of a file, without a byte-order mark.
+/// Decodes the contents of a text file and strips the byte-order mark.
 ///
 /// # Errors
-/// If it is neither UTF-8 nor UTF-16.
+/// If `bytes` is neither UTF-8 nor UTF-16.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     let big = |pair: [u8; 2]| u16::from_be_bytes(pair);
     let little = |pair: [u8; 2]| u16::from_le_bytes(pair);
     match bytes {
         [0xfe, 0xff, rest @ ..] => from_utf16(rest, big),
         [0xff, 0xfe, rest @ ..] => from_utf16(rest, little),
-        // No text begins with a zero, or has one behind its first letter, unless letters have two bytes.
+        // A zero among the first two bytes indicates UTF-16 without a byte-order mark.
         [0, 1..=255, ..] => from_utf16(bytes, big),
         [1..=255, 0, ..] => from_utf16(bytes, little),
         [0xef, 0xbb, 0xbf, rest @ ..] => from_utf8(rest),
@@ -49,8 +49,8 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     }
 }
 
-/// A file that should hold PEM, as what reads PEM expects it. What is no text is left as it is: it may be DER, and PEM
-/// may stand between comments in any encoding.
+/// Converts a file to UTF-8 for a PEM parser. Undecodable input is returned unchanged, because it
+/// may be DER, or PEM surrounded by comments in another encoding.
 pub fn for_pem(bytes: &[u8]) -> Cow<'_, [u8]> {
     match decode(bytes) {
         Ok(Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),
@@ -94,7 +94,7 @@ fn from_utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<Cow<'_, str
 mod tests {
     use super::*;
 
-    /// "é" and a letter of two units.
+    /// Contains a non-ASCII character and a character that needs a UTF-16 surrogate pair.
     const TEXT: &str = "name: é\r\nx: 𝄞\n";
 
     #[test]

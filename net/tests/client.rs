@@ -1,4 +1,4 @@
-//! The client library against small servers: failover, what is repeated, and what never is.
+//! Tests of the client library's failover and retry rules, against mock servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::Server;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// A server that refuses its first calls.
+/// A mock KV service that fails its first `failures` calls with `code`.
 #[derive(Clone, Debug, Default)]
 struct MockKv {
     calls: Arc<AtomicUsize>,
@@ -45,13 +45,13 @@ impl MockKv {
         }
     }
 
-    /// Serves on a port of its own.
+    /// Starts serving on an ephemeral port and returns the endpoint.
     async fn serve(&self) -> Endpoint {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("bound");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
         let server = Server::builder().add_service(KvServer::new(self.clone()));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        address.to_string().parse().expect("an endpoint")
+        address.to_string().parse().unwrap()
     }
 }
 
@@ -84,7 +84,7 @@ impl Kv for MockKv {
             let chunk = pb::RangeStreamResponse {
                 range_response: Some(chunk),
             };
-            sender.send(Ok(chunk)).await.expect("room for two");
+            sender.send(Ok(chunk)).await.unwrap();
         }
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
@@ -112,11 +112,11 @@ impl Kv for MockKv {
     }
 }
 
-/// An endpoint that refuses connections: its port was ours a moment ago, and is free now.
+/// Returns an endpoint that refuses connections, by binding an ephemeral port and releasing it.
 async fn dead_endpoint() -> Endpoint {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("bound");
-    address.to_string().parse().expect("an endpoint")
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    address.to_string().parse().unwrap()
 }
 
 fn client(endpoints: Vec<Endpoint>) -> Client {
@@ -124,7 +124,7 @@ fn client(endpoints: Vec<Endpoint>) -> Client {
         endpoints,
         ..Config::default()
     };
-    Client::new(config).expect("a legal configuration")
+    Client::new(config).unwrap()
 }
 
 fn txn(writes: bool) -> pb::TxnRequest {
@@ -147,12 +147,9 @@ async fn reads_and_writes_fail_over_from_dead_endpoint() {
     let store = MockKv::default();
     let endpoints = vec![dead_endpoint().await, store.serve().await];
     let first = client(endpoints.clone());
-    first.put(pb::PutRequest::default()).await.expect("a put");
+    first.put(pb::PutRequest::default()).await.unwrap();
     let second = client(endpoints);
-    second
-        .range(pb::RangeRequest::default())
-        .await
-        .expect("a range");
+    second.range(pb::RangeRequest::default()).await.unwrap();
     assert_eq!(store.calls(), 2);
 }
 
@@ -170,7 +167,7 @@ async fn sent_write_is_never_retried() {
                 .map(drop),
             _ => client.txn(txn(true)).await.map(drop),
         };
-        let error = error.expect_err("the refusal");
+        let error = error.unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
         assert_eq!((failing.calls(), healthy.calls()), (1, 0));
     }
@@ -180,15 +177,12 @@ async fn sent_write_is_never_retried() {
 async fn read_is_retried_while_servers_are_unavailable() {
     let store = MockKv::failing(3, Code::Unavailable);
     let client = client(vec![store.serve().await]);
-    client
-        .range(pb::RangeRequest::default())
-        .await
-        .expect("the fourth answer");
+    client.range(pb::RangeRequest::default()).await.unwrap();
     assert_eq!(store.calls(), 4);
 
     let store = MockKv::failing(1, Code::Unavailable);
     let client = self::client(vec![store.serve().await]);
-    client.txn(txn(false)).await.expect("the second answer");
+    client.txn(txn(false)).await.unwrap();
     assert_eq!(store.calls(), 2);
 }
 
@@ -198,7 +192,7 @@ async fn read_is_not_retried_on_other_errors() {
     let healthy = MockKv::default();
     let client = client(vec![failing.serve().await, healthy.serve().await]);
     let error = client.range(pb::RangeRequest::default()).await;
-    assert_eq!(error.expect_err("the refusal").code(), Code::OutOfRange);
+    assert_eq!(error.unwrap_err().code(), Code::OutOfRange);
     assert_eq!((failing.calls(), healthy.calls()), (1, 0));
 }
 
@@ -209,33 +203,30 @@ async fn call_times_out_with_connect_error_when_no_server_is_up() {
         call_timeout: Some(Duration::from_millis(200)),
         ..Config::default()
     };
-    let client = Client::new(config).expect("a legal configuration");
-    let error = client
-        .put(pb::PutRequest::default())
-        .await
-        .expect_err("nobody");
+    let client = Client::new(config).unwrap();
+    let error = client.put(pb::PutRequest::default()).await.unwrap_err();
     assert!(matches!(error, ClientError::Connect(_)), "{error:?}");
 }
 
 #[tokio::test]
 async fn sent_call_times_out_with_deadline_error() {
-    let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = silent.local_addr().expect("bound");
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = silent.local_addr().unwrap();
     tokio::spawn(async move {
         let mut held = Vec::new();
         while let Ok((stream, _)) = silent.accept().await {
             held.push(stream);
         }
     });
-    let silent = address.to_string().parse().expect("an endpoint");
+    let silent = address.to_string().parse().unwrap();
     let client = Client::new(Config {
         endpoints: vec![dead_endpoint().await, silent],
         call_timeout: Some(Duration::from_millis(300)),
         ..Config::default()
     })
-    .expect("endpoints");
+    .unwrap();
     let put = client.put(pb::PutRequest::default()).await;
-    let error = put.expect_err("nobody answers");
+    let error = put.unwrap_err();
     assert!(matches!(error, ClientError::Deadline), "{error:?}");
 }
 
@@ -245,16 +236,17 @@ async fn range_stream_chunks_are_merged() {
     let merged = client
         .range_stream(pb::RangeRequest::default())
         .await
-        .expect("a range");
+        .unwrap();
     let keys: Vec<&[u8]> = merged.kvs.iter().map(|kv| &kv.key[..]).collect();
     assert_eq!((keys, merged.count), (vec![&b"a"[..], &b"b"[..]], 2));
 }
 
-/// Confirms each watcher, sends it one event at revision 7, and breaks the first stream.
+/// A mock watch service. It confirms each watcher and sends one event at the start revision, and
+/// then breaks the stream if it is the first one.
 #[derive(Clone, Debug)]
 struct MockWatch {
     streams: Arc<AtomicUsize>,
-    /// The start revisions that were asked for.
+    /// Reports the start revision of each create request to the test.
     start_revisions: mpsc::UnboundedSender<i64>,
 }
 
@@ -275,9 +267,7 @@ impl Watch for MockWatch {
                 let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
                     continue;
                 };
-                start_revisions
-                    .send(create.start_revision)
-                    .expect("the test listens");
+                start_revisions.send(create.start_revision).unwrap();
                 let mut responses = vec![pb::WatchResponse {
                     created: true,
                     ..pb::WatchResponse::default()
@@ -314,12 +304,12 @@ async fn watch_resumes_after_last_revision_when_stream_breaks() {
         streams: Arc::default(),
         start_revisions,
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let endpoint = listener.local_addr().expect("bound").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
     let server = Server::builder().add_service(WatchServer::new(service));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
 
-    let client = client(vec![endpoint.parse().expect("an endpoint")]);
+    let client = client(vec![endpoint.parse().unwrap()]);
     let mut watches = client.watches();
     let request = pb::WatchCreateRequest {
         key: "k".into(),
@@ -328,9 +318,9 @@ async fn watch_resumes_after_last_revision_when_stream_breaks() {
     };
     let number = watches.add(request).await;
     for revision in [7, 8] {
-        let (numbers, response) = watches.next().await.expect("an event");
+        let (numbers, response) = watches.next().await.unwrap();
         assert_eq!(numbers, [number]);
-        let kv = response.events[0].kv.as_ref().expect("a key");
+        let kv = response.events[0].kv.as_ref().unwrap();
         assert_eq!(kv.mod_revision, revision);
         assert_eq!(revisions.recv().await, Some(revision));
     }

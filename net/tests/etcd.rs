@@ -1,4 +1,5 @@
-//! A real etcd whose only peer is this crate: its headers, streams, frames and calls, and ours under its eyes.
+//! Interoperability test of the peer transport against a real etcd: headers, streams, frames and
+//! requests.
 //!
 //! ```text
 //! ETCD=/usr/bin/etcd cargo test -p quorate-net --test etcd
@@ -31,10 +32,11 @@ use self::fixed_node::FixedNode;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longer than our side keeps a stream on which etcd is silent. (etcd 3.7 itself has no such deadline in effect.)
+/// Longer than Quorate's stream read timeout, so that only heartbeats keep the streams open. etcd
+/// 3.7 enforces no such timeout itself.
 const IDLE_PERIOD: Duration = Duration::from_secs(7);
 
-/// A running etcd; it ends with the test.
+/// A running etcd process, which is killed on drop.
 struct Etcd {
     process: Child,
     peer_url: String,
@@ -44,12 +46,12 @@ struct Etcd {
 
 impl Etcd {
     async fn start(our_url: &str) -> Self {
-        let binary = std::env::var("ETCD").expect("ETCD names a real etcd");
-        let directory = tempfile::tempdir().expect("a directory");
+        let binary = std::env::var("ETCD").unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let peer_url = format!("http://{}", free_address().await);
         let client_url = format!("http://{}", free_address().await);
         let data_directory = directory.path().join("data");
-        let log = std::fs::File::create(directory.path().join("log")).expect("a log file");
+        let log = std::fs::File::create(directory.path().join("log")).unwrap();
         let process = Command::new(binary)
             .args([
                 "--name",
@@ -74,7 +76,7 @@ impl Etcd {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .expect("etcd starts");
+            .unwrap();
         Self {
             process,
             peer_url,
@@ -84,21 +86,21 @@ impl Etcd {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self._directory.path().join("log")).expect("the log")
+        std::fs::read_to_string(self._directory.path().join("log")).unwrap()
     }
 }
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // Already gone is as good.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
 async fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    listener.local_addr().expect("bound")
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    listener.local_addr().unwrap()
 }
 
 /// A follower that grants every vote and accepts every append.
@@ -106,18 +108,18 @@ struct Follower {
     id: MemberId,
     transport: Arc<Transport>,
     events: mpsc::UnboundedReceiver<PeerEvent>,
-    /// Index and value of each put seen, in order of arrival.
+    /// Raft index and value of each received put, in order of arrival.
     puts: Vec<(u64, String)>,
 }
 
 impl Follower {
-    /// Answers until `done`.
+    /// Responds to Raft messages until `done` completes.
     async fn follow(&mut self, done: impl Future<Output = ()>) {
         let mut done = std::pin::pin!(timeout(TEST_TIMEOUT, done));
         loop {
             tokio::select! {
-                result = &mut done => return result.expect("done within patience"),
-                event = self.events.recv() => self.on_event(event.expect("the transport lives")),
+                result = &mut done => return result.unwrap(),
+                event = self.events.recv() => self.on_event(event.unwrap()),
             }
         }
     }
@@ -175,7 +177,7 @@ impl Follower {
                 continue;
             }
             let content = entry.data.clone().unwrap_or_default();
-            let request = pb::InternalRaftRequest::decode(content).expect("etcd writes requests");
+            let request = pb::InternalRaftRequest::decode(content).unwrap();
             if let Some(put) = request.put {
                 self.puts.push((
                     entry.index,
@@ -186,7 +188,7 @@ impl Follower {
     }
 }
 
-/// The cluster and the ids that etcd gave itself and us.
+/// Polls etcd's member list, and returns the cluster ID, the test member's ID and etcd's member ID.
 async fn learn_ids(endpoint: &Endpoint, our_url: &str) -> (ClusterId, MemberId, MemberId) {
     let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
     let mut attempts = interval(Duration::from_millis(20));
@@ -201,14 +203,14 @@ async fn learn_ids(endpoint: &Endpoint, our_url: &str) -> (ClusterId, MemberId, 
             }
         }
     });
-    ids.await.expect("etcd answers")
+    ids.await.unwrap()
 }
 
 async fn join() -> (Etcd, Follower, MemberId) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let our_url = format!("http://{}", listener.local_addr().expect("bound"));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let our_url = format!("http://{}", listener.local_addr().unwrap());
     let etcd = Etcd::start(&our_url).await;
-    let endpoint = Endpoint::parse(&etcd.peer_url).expect("a URL");
+    let endpoint = Endpoint::parse(&etcd.peer_url).unwrap();
     let (cluster, id, etcd_id) = learn_ids(&endpoint, &our_url).await;
 
     let (sender, events) = mpsc::unbounded_channel();
@@ -267,18 +269,14 @@ async fn etcd_leader_replicates_over_both_streams() {
             while transport.statuses()[0].streams != [true, true] {
                 ticker.tick().await;
             }
-            let mut kv = KvClient::connect(client_url.clone())
-                .await
-                .expect("etcd serves clients");
+            let mut kv = KvClient::connect(client_url.clone()).await.unwrap();
             for number in 0..PUTS {
                 let request = pb::PutRequest {
                     key: "key".into(),
                     value: number.to_string().into(),
                     ..Default::default()
                 };
-                kv.put(request)
-                    .await
-                    .expect("our acknowledgement commits it");
+                kv.put(request).await.unwrap();
             }
         })
         .await;
@@ -292,34 +290,19 @@ async fn etcd_leader_replicates_over_both_streams() {
 
     follower
         .follow(async {
-            let mut leases = LeaseClient::connect(client_url)
-                .await
-                .expect("etcd serves clients");
+            let mut leases = LeaseClient::connect(client_url).await.unwrap();
             let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
-            let lease = LeaseId(
-                leases
-                    .lease_grant(grant)
-                    .await
-                    .expect("granted")
-                    .into_inner()
-                    .id,
-            );
-            assert_eq!(
-                transport
-                    .lease_renew(etcd_id, lease)
-                    .await
-                    .expect("renewed"),
-                60
-            );
+            let lease = LeaseId(leases.lease_grant(grant).await.unwrap().into_inner().id);
+            assert_eq!(transport.lease_renew(etcd_id, lease).await.unwrap(), 60);
             let response = transport
                 .lease_time_to_live(etcd_id, lease, true)
                 .await
-                .expect("known");
+                .unwrap();
             assert_eq!(response.granted_ttl, 60);
             let unknown = transport
                 .lease_renew(etcd_id, LeaseId(1))
                 .await
-                .expect_err("unknown");
+                .unwrap_err();
             assert_eq!(unknown.to_string(), "not found: lease not found");
 
             let at = &transport.endpoints(etcd_id)[0];
@@ -328,15 +311,9 @@ async fn etcd_leader_replicates_over_both_streams() {
                 .client()
                 .hash_kv(at, cluster, Revision(0))
                 .await
-                .expect("a hash");
+                .unwrap();
             assert_eq!(hash.hash_revision, PUTS as i64 + 1);
-            assert!(
-                !transport
-                    .client()
-                    .downgrade_enabled(at)
-                    .await
-                    .expect("an answer")
-            );
+            assert!(!transport.client().downgrade_enabled(at).await.unwrap());
             let versions = transport.peer_versions().await;
             assert!(
                 versions[0]

@@ -7,10 +7,10 @@ mod targets;
 fn peer_frames_passes_on_saved_inputs() {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds/peer_frames");
     let mut replayed = 0;
-    for file in std::fs::read_dir(&directory).expect("the target has seeds") {
-        let path = file.expect("the seeds can be listed").path();
-        println!("{}", path.display()); // The last line of a failure says which input it was.
-        targets::peer_frames(&std::fs::read(path).expect("the input can be read"));
+    for file in std::fs::read_dir(&directory).unwrap() {
+        let path = file.unwrap().path();
+        println!("{}", path.display()); // On a failure, the last path printed above identifies the input.
+        targets::peer_frames(&std::fs::read(path).unwrap());
         replayed += 1;
     }
     assert!(replayed > 3, "{replayed} inputs in {}", directory.display());

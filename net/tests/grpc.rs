@@ -1,4 +1,5 @@
-//! The generated stubs over real TCP: unary, streaming, health, and the limits set where a server is built.
+//! Tests of the generated gRPC stubs over TCP: unary and streaming calls, health checks and message
+//! size limits.
 
 use std::net::SocketAddr;
 
@@ -13,7 +14,7 @@ use tonic::{Code, Request, Response, Status};
 
 const DECODE_BYTES_MAX: usize = 1000;
 
-/// Answers each range with the asked key, twice on a stream.
+/// A mock KV service that echoes the requested key: once for `Range`, twice for `RangeStream`.
 struct Echo;
 
 fn echo(key: bytes::Bytes) -> pb::RangeResponse {
@@ -77,10 +78,8 @@ impl Kv for Echo {
 }
 
 async fn start() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("a port is free");
-    let address = listener.local_addr().expect("bound");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
     let (reporter, health) = health_reporter();
     reporter
         .set_service_status("", ServingStatus::NotServing)
@@ -97,25 +96,17 @@ async fn start() -> SocketAddr {
 async fn unary_and_streaming_calls_round_trip() {
     let mut client = KvClient::connect(format!("http://{}", start().await))
         .await
-        .expect("connects");
+        .unwrap();
     let request = pb::RangeRequest {
         key: "k".into(),
         ..Default::default()
     };
-    let response = client
-        .range(request.clone())
-        .await
-        .expect("answers")
-        .into_inner();
+    let response = client.range(request.clone()).await.unwrap().into_inner();
     assert_eq!(response, echo("k".into()));
 
-    let stream = client
-        .range_stream(request)
-        .await
-        .expect("answers")
-        .into_inner();
+    let stream = client.range_stream(request).await.unwrap().into_inner();
     let parts: Vec<_> = stream
-        .map(|part| part.expect("a part").range_response)
+        .map(|part| part.unwrap().range_response)
         .collect()
         .await;
     assert_eq!(parts, vec![Some(echo("k".into())), Some(echo("k".into()))]);
@@ -125,32 +116,26 @@ async fn unary_and_streaming_calls_round_trip() {
 async fn oversized_request_is_rejected() {
     let mut client = KvClient::connect(format!("http://{}", start().await))
         .await
-        .expect("connects");
+        .unwrap();
     let put = |bytes: usize| pb::PutRequest {
         key: "k".into(),
         value: vec![0; bytes].into(),
         ..Default::default()
     };
-    client
-        .put(put(DECODE_BYTES_MAX / 2))
-        .await
-        .expect("is within the limit");
-    let error = client
-        .put(put(DECODE_BYTES_MAX))
-        .await
-        .expect_err("is above the limit");
+    client.put(put(DECODE_BYTES_MAX / 2)).await.unwrap();
+    let error = client.put(put(DECODE_BYTES_MAX)).await.unwrap_err();
     assert_eq!(error.code(), Code::OutOfRange);
 }
 
 #[tokio::test]
 async fn health_check_returns_reported_status() {
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", start().await))
-        .expect("a URL");
-    let mut client = HealthClient::new(channel.connect().await.expect("connects"));
+    let channel =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", start().await)).unwrap();
+    let mut client = HealthClient::new(channel.connect().await.unwrap());
     let response = client
         .check(HealthCheckRequest::default())
         .await
-        .expect("answers")
+        .unwrap()
         .into_inner();
     assert_eq!(
         response.status,

@@ -1,8 +1,10 @@
-//! How often the client library tests its connections. etcd's members end a connection whose client does so more often
-//! than every five seconds; a call that waits for long ends with it.
+//! Tests of the client's HTTP/2 keepalive ping interval.
 //!
-//! Time is tokio's, which jumps to the next timer when nothing is left to do. The socket is a Unix one, since what is
-//! written there can be read at once.
+//! etcd closes the connection of a client that pings more often than every five seconds, which
+//! fails any long-running call.
+//!
+//! The tests use tokio's paused clock, which jumps to the next timer when the runtime is idle. They
+//! use a Unix socket because written data is readable immediately, before the clock can jump.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,23 +15,24 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::Instant;
 
-/// Types of HTTP/2's frames.
+/// HTTP/2 frame types.
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
-/// Answers no call; says how long after the first one the client tested the connection.
+/// Accepts one connection and never responds to its calls. Returns the time from the call to the
+/// client's first ping.
 async fn time_to_first_ping(listener: UnixListener) -> Duration {
-    let (mut stream, _) = listener.accept().await.expect("a client");
+    let (mut stream, _) = listener.accept().await.unwrap();
     let mut preface = [0; 24];
-    stream.read_exact(&mut preface).await.expect("HTTP/2");
+    stream.read_exact(&mut preface).await.unwrap();
     let settings = [0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
-    stream.write_all(&settings).await.expect("it listens");
+    stream.write_all(&settings).await.unwrap();
     let mut call_started = None;
     loop {
         match next_frame(&mut stream).await {
             HEADERS => call_started = Some(Instant::now()),
-            PING => return call_started.expect("a call is under way").elapsed(),
+            PING => return call_started.unwrap().elapsed(),
             _ => {}
         }
     }
@@ -37,24 +40,25 @@ async fn time_to_first_ping(listener: UnixListener) -> Duration {
 
 async fn next_frame(stream: &mut UnixStream) -> u8 {
     let mut head = [0; 9];
-    stream.read_exact(&mut head).await.expect("a frame");
+    stream.read_exact(&mut head).await.unwrap();
     let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
     let mut rest = stream.take(u64::from(length));
     let copied = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
-    assert_eq!(copied.expect("a frame"), u64::from(length));
+    assert_eq!(copied.unwrap(), u64::from(length));
     head[3]
 }
 
-/// When a connection is tested whose call gets no answer, or `None` if it is not within an hour.
+/// Returns the time until a client with this keepalive `interval` pings during a pending call, or
+/// `None` if it does not ping within an hour.
 async fn ping_delay(interval: Duration) -> Option<Duration> {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("s");
-    let listener = UnixListener::bind(&socket).expect("a socket");
+    let listener = UnixListener::bind(&socket).unwrap();
     let client = client(&socket, interval);
     tokio::select! {
         delay = time_to_first_ping(listener) => Some(delay),
         response = client.range(pb::RangeRequest::default()) => {
-            response.expect_err("nobody answers");
+            response.unwrap_err();
             None
         }
     }
@@ -63,19 +67,19 @@ async fn ping_delay(interval: Duration) -> Option<Duration> {
 fn client(socket: &Path, interval: Duration) -> Client {
     let endpoint = format!("unix://{}", socket.display());
     Client::new(Config {
-        endpoints: vec![endpoint.parse().expect("an endpoint")],
+        endpoints: vec![endpoint.parse().unwrap()],
         call_timeout: Some(Duration::from_secs(3600)),
         keep_alive: Some((interval, Duration::from_secs(6))),
         ..Config::default()
     })
-    .expect("a client")
+    .unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn ping_interval_is_at_least_ten_seconds() {
     let seconds = Duration::from_secs;
     for (configured, expected) in [(2, 10), (10, 10), (30, 30)] {
-        let delay = ping_delay(seconds(configured)).await.expect("it is tested");
+        let delay = ping_delay(seconds(configured)).await.unwrap();
         let expected = seconds(expected)..seconds(expected + 1);
         assert!(expected.contains(&delay), "{configured} s: {delay:?}");
     }

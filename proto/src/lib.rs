@@ -1,21 +1,22 @@
-//! etcd's messages as Rust types: the client API, the log, the WAL and `.snap` records, the peers' raft messages.
+//! etcd's protobuf messages as Rust types: the client API, Raft entries and messages, WAL records
+//! and `.snap` files.
 //!
-//! This crate owns field numbers and encodings. It never opens a file or a socket, never checks whether a request is
-//! legal and never decides anything; framing, checksums and service stubs live above it.
+//! This crate defines only field numbers and encodings. It does no I/O and no request validation.
+//! Framing, checksums and service stubs live in higher layers.
 //!
-//! Two presence rules hold, chosen so that what we write is byte for byte what etcd 3.7 writes:
+//! Field presence follows these rules, so that the output is byte-identical to etcd 3.7's:
 //!
 //! ```text
-//! proto3   client API, log requests, raftpb::Message    zero is not written          plain fields
+//! proto3   client API, Raft requests, raftpb::Message   zero is not written    plain fields
 //! proto2   walpb, the rest of raftpb
-//!            required  etcd always writes it            zero is written              plain fields
-//!            optional  etcd writes it when set          written when Some            Option fields
+//!            required  etcd always writes it            zero is written        plain fields
+//!            optional  etcd writes it when set          written when Some      Option fields
 //! ```
 //!
-//! Readers are lenient in both cases: a missing `required` field reads as zero, a written zero is fine, and an unknown
-//! field is skipped. What another program has written is read by [`decode`], which takes all that Go takes. The getters
-//! that prost generates for enums (`entry.r#type()`) read an unknown number as zero; code that must tell an unknown
-//! value from the first one uses `kind()` instead.
+//! Decoding is lenient: a missing `required` field decodes as zero, an explicit zero is accepted,
+//! and unknown fields are skipped. Use [`decode`] for external input; it matches Go's decoder,
+//! which is more permissive than prost. prost's enum getters, such as `entry.r#type()`, map an
+//! unknown number to zero, so use `kind()` to detect unknown values.
 //!
 //! ```
 //! use bytes::Bytes;
@@ -35,33 +36,35 @@ mod write;
 pub use read::decode;
 pub use write::encode_entry;
 
-/// The version of etcd that Quorate is to clients, peers and tools.
+/// The etcd version that Quorate reports to clients, peers and tools.
 pub const ETCD_VERSION: &str = "3.7.4";
 
-/// All messages and services with their comments, as an encoded `google.protobuf.FileDescriptorSet`.
+/// All messages and services with their comments, as an encoded
+/// `google.protobuf.FileDescriptorSet`.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptor.bin"));
 
-/// The client API, and the requests that it puts into the log ([`InternalRaftRequest`](etcdserverpb::InternalRaftRequest)).
+/// The client API, and the payload of Raft entries
+/// ([`InternalRaftRequest`](etcdserverpb::InternalRaftRequest)).
 pub mod etcdserverpb {
     include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
 }
 
-/// What the store keeps for each revision of a key, and the events that watchers get.
+/// Versioned key-value records and watch events.
 pub mod mvccpb {
     include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
 }
 
-/// Users, roles and permissions, stored and shown.
+/// Users, roles and permissions, as stored and as returned by the API.
 pub mod authpb {
     include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
 }
 
-/// Cluster facts that change through the log rather than through conf changes.
+/// Cluster metadata that is replicated in normal Raft entries rather than in conf changes.
 pub mod membershippb {
     include!(concat!(env!("OUT_DIR"), "/membershippb.rs"));
 }
 
-/// Leases as stored, and lease calls that followers forward to the leader.
+/// Stored leases, and the lease requests that followers forward to the leader.
 pub mod leasepb {
     include!(concat!(env!("OUT_DIR"), "/leasepb.rs"));
 }
@@ -76,17 +79,18 @@ pub mod v3electionpb {
     include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
 }
 
-/// Records of the write-ahead log, without their framing.
+/// WAL records, without their framing.
 pub mod walpb {
     include!(concat!(env!("OUT_DIR"), "/walpb.rs"));
 }
 
-/// What raft keeps on disk and says to peers, with etcd's numbers. The raft crate's own types are never written anywhere.
+/// Raft's persistent state and peer messages, with etcd's field numbers. raft-rs's own types are
+/// never serialized.
 pub mod raftpb {
     include!(concat!(env!("OUT_DIR"), "/raftpb.rs"));
 }
 
-/// The `.snap` file.
+/// The format of `.snap` files.
 pub mod snappb {
     include!(concat!(env!("OUT_DIR"), "/snappb.rs"));
 }

@@ -1,5 +1,7 @@
-//! Constructors for the messages that must come out byte for byte as etcd writes them, and enum readers that do not
-//! guess. An empty `Bytes` or a zero ticket given to a constructor is left out of the encoding, as etcd does.
+//! Constructors for messages that must encode exactly as in etcd, and enum accessors that report
+//! unknown values.
+//!
+//! As in etcd, the constructors omit an empty `Bytes` or a zero request ID from the encoding.
 
 use bytes::Bytes;
 use prost::{Message as _, UnknownEnumValue};
@@ -17,12 +19,13 @@ impl Record {
     pub const ENTRY: i64 = 2;
     /// Type of the record whose data is an encoded `raftpb::HardState`.
     pub const STATE: i64 = 3;
-    /// Type of the record that opens each segment: no data, its checksum seeds the chain.
+    /// Type of the first record in each segment. It has no data, and its checksum seeds the rolling
+    /// CRC.
     pub const CRC: i64 = 4;
     /// Type of the record whose data is an encoded `walpb::Snapshot`.
     pub const SNAPSHOT: i64 = 5;
 
-    /// A record with the checksum that the chain has after `data`.
+    /// Creates a record. `crc` is the rolling CRC up to and including `data`.
     pub fn new(record_type: i64, crc: u32, data: Bytes) -> Self {
         Self {
             r#type: record_type,
@@ -33,7 +36,7 @@ impl Record {
 }
 
 impl Entry {
-    /// A normal entry. Without data it is the entry that a new leader begins its term with.
+    /// Creates a normal entry. With empty `data`, this is the no-op that a new leader appends.
     pub fn normal(term: u64, index: u64, data: Bytes) -> Self {
         Self {
             r#type: None,
@@ -43,7 +46,7 @@ impl Entry {
         }
     }
 
-    /// An entry that changes the membership.
+    /// Creates a membership change entry.
     pub fn conf_change(term: u64, index: u64, change: &ConfChange) -> Self {
         let data = Bytes::from(change.encode_to_vec());
         Self {
@@ -54,27 +57,28 @@ impl Entry {
         }
     }
 
-    /// What the data is; an error for a number that etcd does not know.
+    /// Returns the entry type, or an error if etcd does not define its number.
     pub fn kind(&self) -> Result<EntryType, UnknownEnumValue> {
         self.r#type
             .map_or(Ok(EntryType::EntryNormal), EntryType::try_from)
     }
 
-    /// The data without copying; empty if absent.
+    /// Returns the data without copying, or empty bytes if there is none.
     pub fn payload(&self) -> Bytes {
         self.data.clone().unwrap_or_default()
     }
 }
 
 impl HardState {
-    /// Whether there is nothing to remember yet; etcd does not log such a state.
+    /// Whether term, vote and commit index are all zero. etcd does not write such a state to the
+    /// WAL.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl ConfState {
-    /// A plain configuration, as etcd always has: no joint half.
+    /// Creates a configuration without joint consensus, which etcd never uses.
     pub fn simple(voters: Vec<u64>, learners: Vec<u64>) -> Self {
         Self {
             voters,
@@ -85,7 +89,7 @@ impl ConfState {
 }
 
 impl Snapshot {
-    /// A snapshot of everything up to `index`.
+    /// Creates a snapshot that covers all entries up to `index`.
     pub fn new(index: u64, term: u64, conf_state: ConfState, data: Bytes) -> Self {
         Self {
             data: some_unless_empty(data),
@@ -99,7 +103,7 @@ impl Snapshot {
 }
 
 impl ConfChange {
-    /// A change of membership. `id` 0 means that no request waits for it.
+    /// Creates a membership change. An `id` of 0 means that no request is waiting for the result.
     pub fn new(id: u64, kind: ConfChangeType, node_id: u64, context: Bytes) -> Self {
         Self {
             id: (id != 0).then_some(id),
@@ -109,14 +113,14 @@ impl ConfChange {
         }
     }
 
-    /// What the change does; an error for a number that etcd does not know.
+    /// Returns the type of change, or an error if etcd does not define its number.
     pub fn kind(&self) -> Result<ConfChangeType, UnknownEnumValue> {
         ConfChangeType::try_from(self.r#type)
     }
 }
 
 impl Message {
-    /// The message's kind; an error for a number that etcd does not know.
+    /// Returns the message type, or an error if etcd does not define its number.
     pub fn kind(&self) -> Result<MessageType, UnknownEnumValue> {
         MessageType::try_from(self.r#type)
     }

@@ -1,15 +1,15 @@
-//! Writing log entries in time that follows their length.
+//! Linear-time encoding of Raft entries, by writing transactions back to front.
 //!
-//! prost asks a message for its length before it writes it, and so asks everything inside it again on each level: for
-//! deeply nested transactions, which any client may send, that is work by length times depth. A transaction is therefore
-//! written from its end to its beginning: then the length of what stands inside is known when its head is written.
+//! prost recomputes the length of a nested message at every level, so encoding costs size times
+//! depth. Any client can send a deeply nested transaction. When encoding in reverse, each message's
+//! length is already known when its header is written.
 
 use prost::Message;
 
 use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
 
-/// The longest head of a message: a number below 16, and a length.
+/// Maximum size of a field header: one byte for a tag below 16, plus a varint length.
 const HEADER_BYTES_MAX: usize = 11;
 
 const TXN_IN_ENTRY: u8 = 6;
@@ -21,7 +21,7 @@ const OPERATION_PUT: u8 = 2;
 const OPERATION_DELETE_RANGE: u8 = 3;
 const OPERATION_TXN: u8 = 4;
 
-/// The bytes of a request as the data of a log entry.
+/// Encodes a request as the data of a Raft entry.
 pub fn encode_entry(mut request: InternalRaftRequest) -> Vec<u8> {
     let Some(txn) = request.txn.take() else {
         return request.encode_to_vec();
@@ -38,10 +38,10 @@ pub fn encode_entry(mut request: InternalRaftRequest) -> Vec<u8> {
     encoder.buffer.split_off(encoder.start)
 }
 
-/// A buffer that is filled from its end.
+/// A protobuf encoder that fills its buffer from back to front.
 struct ReverseEncoder {
     buffer: Vec<u8>,
-    /// Where what is written begins.
+    /// Offset of the first byte written so far.
     start: usize,
 }
 
@@ -92,12 +92,13 @@ impl ReverseEncoder {
         message.encode_raw(&mut target);
     }
 
-    /// Puts number and length in front of what was written since `end`.
+    /// Prepends the tag and length of a field whose contents are `self.start..end`.
     fn prepend_header(&mut self, tag: u8, end: usize) {
         let length = end - self.start;
         self.start -= 1 + prost::length_delimiter_len(length);
         self.buffer[self.start] = tag << 3 | 2;
         let mut target = &mut self.buffer[self.start + 1..];
-        prost::encode_length_delimiter(length, &mut target).expect("there is room for it");
+        prost::encode_length_delimiter(length, &mut target)
+            .expect("space for the length was reserved");
     }
 }

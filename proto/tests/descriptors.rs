@@ -1,7 +1,10 @@
-//! Holds the `.proto` files to the protocol: every message, number, type and method, rendered as text and compared with
-//! `wire_numbers.txt`. The lines on the client API and on logged requests were made from our notes on etcd's surface, not
-//! from the `.proto` files, so a slip of the pen in either shows; the lines on the raft, WAL and snapshot packages were
-//! rendered and then read against etcd's numbers, and `vectors.rs` holds those bytes. A change here is a change of protocol.
+//! Golden test of the `.proto` files: renders every message, field number, type and method as text
+//! and compares the result with `wire_numbers.txt`. Any change to that file is a protocol change.
+//!
+//! The expected lines for the client API and for Raft requests were written from notes on etcd's
+//! API, independently of the `.proto` files, so a typo in either is detected. The lines for the
+//! Raft, WAL and snapshot packages were generated and then checked against etcd's field numbers;
+//! `vectors.rs` tests their encodings.
 
 use expect_test::expect_file;
 use prost::Message;
@@ -46,8 +49,7 @@ fn all_49_methods_of_8_services_exist() {
 }
 
 fn render_all() -> String {
-    let set = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET)
-        .expect("the build script wrote it");
+    let set = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).unwrap();
     let mut lines = Vec::new();
     for file in &set.file {
         let package = file.package();

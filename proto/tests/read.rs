@@ -1,4 +1,4 @@
-//! What other members and clients send is read as Go reads it, however unusual.
+//! Tests that unusual messages decode exactly as they do in Go.
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,9 +11,9 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::read::{Fields, LEVELS_MAX, ReadError, decode};
 
-/// Random fields, and what google.golang.org/protobuf 1.36.11 makes of them with etcd 3.7.4's types and without the
-/// unknown ones: kind, bytes, and whether they were `read` and as what. Half of the known numbers have another type
-/// than they should.
+/// Differential test against google.golang.org/protobuf 1.36.11 with etcd 3.7.4's types. Each line
+/// of `go_reads.txt` holds a message type, random input, Go's verdict (`read` or `refused`) and
+/// Go's re-encoding without unknown fields. Half of the known fields have the wrong wire type.
 #[test]
 fn random_inputs_decode_as_in_go() {
     let mut mismatches = Vec::new();
@@ -25,7 +25,7 @@ fn random_inputs_decode_as_in_go() {
             "TxnRequest" => reencode::<TxnRequest>(bytes),
             "TxnResponse" => reencode::<TxnResponse>(bytes),
             "WatchRequest" => reencode::<WatchRequest>(bytes),
-            other => panic!("no kind {other}"),
+            other => panic!("unknown message type {other}"),
         };
         if read != (fields[2] == "read").then(|| unhex(fields[3])) {
             mismatches.push(format!("{line}: {read:02x?}"));
@@ -48,7 +48,10 @@ fn field_with_the_wrong_wire_type_is_skipped() {
         ..PutRequest::default()
     };
     let with_stray = [&put.encode_to_vec()[..], b"\x08\x01"].concat();
-    assert!(PutRequest::decode(&with_stray[..]).is_err(), "prost's own");
+    assert!(
+        PutRequest::decode(&with_stray[..]).is_err(),
+        "prost alone rejects this input"
+    );
     assert_eq!(decode(with_stray), Ok(put));
 }
 
@@ -104,7 +107,7 @@ fn encode_entry_is_equivalent_to_prost() {
             },
             _ => continue,
         };
-        // What stands in front of the transaction may come after it.
+        // The field order may differ from prost's, so compare the length and the decoded request.
         let written = encode_entry(request.clone());
         assert_eq!(written.len(), request.encoded_len());
         assert_eq!(decode(written), Ok(request));
@@ -113,7 +116,7 @@ fn encode_entry_is_equivalent_to_prost() {
 
 #[test]
 fn deeply_nested_entry_with_many_keys_round_trips() {
-    // Each of these keys would be asked for its length 500 times by prost.
+    // prost would compute the length of each of these puts 500 times.
     let put = |key: usize| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
             key: key.to_string().into(),
@@ -141,7 +144,7 @@ fn deeply_nested_entry_with_many_keys_round_trips() {
 
 #[test]
 fn nested_helper_matches_prost_encoding() {
-    // Guards the numbers that `nested` is called with.
+    // Verifies the field numbers that the other tests pass to `nested`.
     let txn = TxnRequest {
         success: vec![RequestOp {
             request: Some(Request::RequestTxn(TxnRequest::default())),
@@ -172,11 +175,12 @@ fn unknown_groups_are_skipped_without_recursion() {
     );
     assert!(
         decode::<PutRequest>(vec![0x7b; 200]).is_err(),
-        "never closed"
+        "unterminated groups must be rejected"
     );
 }
 
-/// A message in field `list` of which stands another one, and in its field `choice` one like the first, and so on.
+/// Encodes a transaction or its response, nested `depth` levels deep. Each level is an operation in
+/// the repeated field `list`, whose field `oneof` holds the next level.
 fn nested(list: u8, oneof: u8, depth: usize) -> Vec<u8> {
     let mut reversed = Vec::new();
     for _ in 0..depth {
@@ -194,6 +198,6 @@ fn nested(list: u8, oneof: u8, depth: usize) -> Vec<u8> {
 fn unhex(text: &str) -> Vec<u8> {
     (0..text.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal"))
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
         .collect()
 }

@@ -1,5 +1,5 @@
-//! Bytes that etcd 3.7 writes, worked out by hand from its formats: each must decode to the message we expect and, unless
-//! said otherwise, encode to the same bytes again.
+//! Test vectors derived from etcd 3.7's formats. Each must decode to the expected message and,
+//! unless noted otherwise, encode back to the same bytes.
 
 use std::fmt::Debug;
 
@@ -218,7 +218,8 @@ fn append_message() {
 
 #[test]
 fn message_with_gogos_zeros_and_foreign_fields_decodes() {
-    // etcd 3.6 writes every zero, an empty snapshot among them, and its local vote (13); the raft crate sets commit_term (15).
+    // etcd 3.6 encodes all zero fields, including an empty snapshot and its local `vote` (field
+    // 13). raft-rs sets `commit_term` (field 15).
     let message = raftpb::Message {
         r#type: MessageType::MsgHeartbeatResp as i32,
         to: 1,
@@ -327,7 +328,7 @@ fn put_foo_bar() -> InternalRaftRequest {
     }
 }
 
-/// Both ways, and the bytes for use inside the next message.
+/// Checks both encoding and decoding, and returns the bytes for embedding in an outer message.
 fn check<M: Message + Default + PartialEq + Debug>(expected_hex: &str, message: M) -> Bytes {
     let encoded = Bytes::from(message.encode_to_vec());
     assert_eq!(
@@ -340,7 +341,7 @@ fn check<M: Message + Default + PartialEq + Debug>(expected_hex: &str, message: 
 }
 
 fn check_decodes<M: Message + Default + PartialEq + Debug>(from_hex: &str, message: M) {
-    let decoded = M::decode(unhex(from_hex)).expect("a vector is well formed");
+    let decoded = M::decode(unhex(from_hex)).unwrap();
     assert_eq!(decoded, message, "decoding of {from_hex}");
 }
 
@@ -350,6 +351,6 @@ fn hex(bytes: &[u8]) -> String {
 
 fn unhex(digits: &str) -> Bytes {
     let digits = digits.replace(' ', "");
-    let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).expect("vectors are hex");
+    let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
     (0..digits.len()).step_by(2).map(byte).collect()
 }

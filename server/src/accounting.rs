@@ -1,7 +1,9 @@
-//! Who pays: what a connection does is added to what its client has cost.
+//! Per-client resource accounting: attributes requests, bytes and time to the client that caused
+//! them.
 //!
-//! While a thread runs a connection, that connection's [`Account`] is where all that is done for it finds it: also long
-//! work that goes on beside that thread. [`metrics`](crate::metrics) tells who costs the most.
+//! While a thread polls a connection, a thread-local holds that connection's [`Account`]. Work that
+//! is moved to another thread is charged to the same client. [`metrics`](crate::metrics) reports
+//! the most expensive clients.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -15,20 +17,20 @@ use quorate_net::rt::Remote;
 
 use crate::metrics::{Client, Cost, Costs};
 
-/// One connection's client, and what it costs this time.
+/// A connection's client, and the cost accumulated during the current poll.
 struct Account {
     client: Arc<Client>,
     spent: Cost,
-    /// Where it is paid.
+    /// The per-client totals, to which the cost is added after each poll.
     costs: Arc<Costs>,
 }
 
 thread_local! {
-    /// That of the connection which this thread runs now.
+    /// The account of the connection that this thread is currently polling.
     static CURRENT_ACCOUNT: RefCell<Option<Account>> = const { RefCell::new(None) };
 }
 
-/// Runs a connection at the cost of who is at its other end.
+/// Runs `connection` and charges its cost to the client at `remote`.
 pub(crate) async fn charge<F: Future>(
     remote: Remote,
     costs: Arc<Costs>,
@@ -49,7 +51,9 @@ pub(crate) async fn charge<F: Future>(
         CURRENT_ACCOUNT.set(account.take());
         let polled = connection.as_mut().poll(context);
         account = CURRENT_ACCOUNT.take();
-        let account = account.as_mut().expect("nobody else takes it");
+        let account = account
+            .as_mut()
+            .expect("the account stays in the thread-local during the poll");
         let spent = std::mem::take(&mut account.spent);
         let time = started.elapsed();
         account.costs.add(&account.client, Cost { time, ..spent });
@@ -58,7 +62,7 @@ pub(crate) async fn charge<F: Future>(
     .await
 }
 
-/// A request has come on the connection that runs.
+/// Counts a request on the current connection. Identifies an anonymous client by its user agent.
 pub(crate) fn count_request(headers: &HeaderMap) {
     with_account(|account| {
         account.spent.requests += 1;
@@ -73,17 +77,17 @@ pub(crate) fn count_request(headers: &HeaderMap) {
     });
 }
 
-/// Bytes have come from the client of the connection that runs.
+/// Counts bytes received on the current connection.
 pub(crate) fn count_received(bytes: usize) {
     with_account(|account| account.spent.received_bytes += bytes as u64);
 }
 
-/// Bytes go there.
+/// Counts bytes sent on the current connection.
 pub(crate) fn count_sent(bytes: usize) {
     with_account(|account| account.spent.sent_bytes += bytes as u64);
 }
 
-/// The connection that runs is this user's, until it is another one's.
+/// Charges the current connection to `user`, until a request names a different user.
 pub(crate) fn set_user(user: &str) {
     with_account(|account| {
         if account.client.user != user {
@@ -92,7 +96,8 @@ pub(crate) fn set_user(user: &str) {
     });
 }
 
-/// Work for another thread, at the cost of the client of the connection that runs now.
+/// Wraps `work`, which will run on another thread, so that its duration is charged to the client of
+/// the current connection.
 pub(crate) fn charge_to_current_client<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let account_of_caller = CURRENT_ACCOUNT.with_borrow(|account| {
         let Account { client, costs, .. } = account.as_ref()?;

@@ -1,27 +1,26 @@
-//! The interface to mimalloc: its settings under rlimits, failed allocations, and free memory.
+//! Bindings to mimalloc: its settings under rlimits, allocation failures, and returning free memory
+//! to the kernel.
 //!
-//! Memory that a thread has no use for any more goes back to the operating system when the thread rests.
-//!
-//! The allocator keeps what is free for the next allocation, and each thread has pages of its own: what others free in
-//! them it finds when it allocates again. Without clients it hardly does, so that a member would hold for ever what its
-//! last busy moment took.
+//! mimalloc caches free pages per thread, and a thread reclaims blocks that other threads freed
+//! only when it next allocates. An idle thread rarely allocates, so a member would keep its peak
+//! memory usage forever. Each thread therefore releases its free pages when it becomes idle.
 
 use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::fs;
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-// The program's allocator, with what this file calls of it.
+// Links mimalloc, whose C functions are declared below.
 use mimalloc as _;
 use rustix::process::{Resource, getrlimit};
 
-/// How often a thread is looked at.
+/// The interval between two checks of whether a thread is idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A thread that has worked for less than this since the last look rests.
+/// A thread is idle if it has used less CPU time than this since the previous check.
 const IDLE_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// To collect costs a millisecond or a few: not for less work than this.
+/// The CPU time that a thread must use between two collections, which take a few milliseconds each.
 const COLLECT_CPU_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// `mi_option_arena_reserve` of `mimalloc.h`: the KiB of address space that are reserved at a time.
@@ -34,7 +33,8 @@ const LIMITED_ARENA_KIB: c_long = 32 << 10;
 const STATISTICS_BYTES: usize = 64 << 10;
 
 unsafe extern "C" {
-    /// Gives back all free pages of the calling thread; with any other allocator it has none.
+    /// Releases the calling thread's free pages. Does nothing if mimalloc is not the global
+    /// allocator.
     safe fn mi_collect(force: bool);
     fn mi_option_set_default(option: c_int, value: c_long);
     fn mi_register_error(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void);
@@ -61,7 +61,7 @@ extern "C" fn adapt_to_rlimits() {
     }
 }
 
-/// From now on a failed allocation logs a fatal line before the process aborts.
+/// Installs a handler that logs a fatal error before a failed allocation aborts the process.
 pub(crate) fn log_failures() {
     // SAFETY: The handler has the expected signature and ignores the argument.
     unsafe { mi_register_error(on_error, std::ptr::null_mut()) };
@@ -97,13 +97,13 @@ pub(crate) fn release_free_memory() {
     mi_collect(true);
 }
 
-/// What is known of the work of one thread.
+/// Returns a thread's free memory to the kernel when the thread becomes idle.
 #[derive(Debug)]
 pub(crate) struct IdleCollector {
     next_check: Instant,
-    /// Processor time that it had used at the last look.
+    /// The thread's total CPU time at the previous idle check.
     cpu_at_last_check: Duration,
-    /// Processor time that it had used when its memory was given back.
+    /// The thread's total CPU time when its free memory was last released.
     cpu_at_last_collect: Duration,
 }
 
@@ -116,13 +116,13 @@ impl IdleCollector {
         }
     }
 
-    /// When the next look is due.
+    /// Returns when the next idle check is due.
     pub(crate) fn next_check(&self) -> Instant {
         self.next_check
     }
 
-    /// Gives back the calling thread's free memory if it has worked and does so no more. Call it when there is nothing to
-    /// do, as often as you like.
+    /// Releases the calling thread's free memory if the thread was busy and has become idle. Calls
+    /// before the next check is due do nothing, so this is cheap to call often.
     pub(crate) fn collect_if_idle(&mut self) {
         let now = Instant::now();
         if now < self.next_check {
@@ -134,7 +134,8 @@ impl IdleCollector {
         }
     }
 
-    /// Whether a thread that has used so much processor time in all begins to rest.
+    /// Returns whether the thread, with a total CPU time of `cpu_time`, is idle and has done enough
+    /// work since the last collection to justify another.
     fn should_collect(&mut self, cpu_time: Duration) -> bool {
         let since_check = cpu_time.saturating_sub(self.cpu_at_last_check);
         self.cpu_at_last_check = cpu_time;
@@ -147,7 +148,7 @@ impl IdleCollector {
     }
 }
 
-/// Looks at the thread of a runtime from one of its tasks.
+/// A task that periodically runs an [`IdleCollector`] for the thread of a single-threaded runtime.
 pub(crate) async fn collect_when_idle() {
     let mut collector = IdleCollector::new();
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
@@ -157,7 +158,7 @@ pub(crate) async fn collect_when_idle() {
     }
 }
 
-/// What the calling thread has used; nothing where the system does not say.
+/// Returns the calling thread's total CPU time, or zero if the kernel does not report it.
 fn thread_cpu_time() -> Duration {
     let times = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let first = times.split(' ').next().and_then(|time| time.parse().ok());
@@ -173,12 +174,12 @@ mod tests {
         let mut collector = IdleCollector::new();
         let mut should_collect =
             |milliseconds| collector.should_collect(Duration::from_millis(milliseconds));
-        assert!(!should_collect(9), "it has done next to nothing");
-        assert!(!should_collect(900), "it works");
+        assert!(!should_collect(9), "too little work so far");
+        assert!(!should_collect(900), "the thread is busy");
         assert!(should_collect(905));
-        assert!(!should_collect(910), "it rests already");
+        assert!(!should_collect(910), "already collected");
         assert!((1..5).all(|check| !should_collect(910 + 9 * check)));
-        assert!(should_collect(955), "little by little it has worked again");
+        assert!(should_collect(955), "small amounts of work add up");
     }
 
     /// Pins the format of the statistics, which a new mimalloc may change.

@@ -1,4 +1,4 @@
-//! The certificates of this member: those that its flags name, or one that is made here.
+//! Selects this member's TLS certificates: the configured files, or self-signed ones for auto TLS.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use tracing::{info, warn};
 
 use crate::config::{Config, Security, Url};
 
-/// The files of the certificates that the member shows, each with the port that shows it.
+/// Returns the certificate files that the member presents, each with its side: `client` or `peer`.
 pub(crate) fn files(config: &Config) -> Vec<(&'static str, PathBuf)> {
     let clients = config.listen_client_urls.iter();
     let clients = clients
@@ -51,8 +51,8 @@ fn auto_tls_directory(data_dir: &Path, side: &str) -> PathBuf {
     data_dir.join("fixtures").join(side)
 }
 
-/// The settings for `side`, which is `client` or `peer`, with a certificate made for these URLs if that is asked for and
-/// none is named.
+/// Returns the TLS settings for `side`, which is `client` or `peer`. If auto TLS is enabled and no
+/// certificate is configured, uses a self-signed certificate for `urls`.
 pub(crate) fn settings<'a>(
     side: &str,
     security: &Security,
@@ -72,7 +72,7 @@ pub(crate) fn settings<'a>(
             &hosts,
             security.certificate_years,
         )?;
-        // As in etcd, nothing but ciphers and versions is kept of the other flags.
+        // As in etcd, auto TLS ignores all other TLS flags except the cipher suites and versions.
         settings = TlsInfo {
             cipher_suites: settings.cipher_suites,
             min_version: settings.min_version,

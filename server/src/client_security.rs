@@ -1,6 +1,6 @@
-//! TLS with clients, from the configuration to what the listeners take.
+//! Builds the TLS configuration of the client and metrics listeners.
 //!
-//! What certificates are compared with is the business of `net`.
+//! Certificate verification is implemented in the `net` crate.
 
 use quorate_net::tls::{ServerTls, TlsError, TlsInfo};
 use tracing::warn;
@@ -10,17 +10,18 @@ use crate::config::{Config, Url};
 use crate::io::Traffic;
 use crate::io::handshakes::ListenerTls;
 
-/// What the listeners for clients need; none when no URL asks for TLS.
+/// The TLS configuration of the client and metrics listeners.
 #[derive(Debug)]
 pub(crate) struct ClientTls {
     clients: ServerTls,
-    /// Here etcd compares a client's certificate with its address.
+    /// Used for metrics listeners, where etcd also checks a client's certificate against its
+    /// address.
     metrics: ServerTls,
     common_name_is_user: bool,
 }
 
 impl ClientTls {
-    /// How connections to a listener begin.
+    /// Returns the TLS settings for one listener. `is_mixed` means that it also accepts plaintext.
     pub(crate) fn listener_tls(&self, traffic: Traffic, is_mixed: bool) -> ListenerTls {
         let tls = match traffic {
             Traffic::Metrics => &self.metrics,
@@ -34,7 +35,7 @@ impl ClientTls {
     }
 }
 
-/// Reads the files if there is a use for them.
+/// Loads the certificate files. Returns `None` if no client or metrics URL uses TLS.
 pub(crate) fn open(config: &Config) -> Result<Option<ClientTls>, TlsError> {
     let clients = config.listen_client_urls.iter();
     let clients = clients.chain(&config.listen_client_http_urls);

@@ -1,30 +1,30 @@
-//! The monotonic clock that the node is driven by.
+//! The monotonic clock that drives the node.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use quorate_core::types::Time;
 
-/// Counts from the start of the process.
+/// A monotonic clock that counts from its creation at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
 }
 
 impl Clock {
-    /// A clock that starts now.
+    /// Creates a clock that starts at zero.
     pub fn start() -> Self {
         Self {
             start: Instant::now(),
         }
     }
 
-    /// The time now.
+    /// Returns the current time.
     pub fn now(&self) -> Time {
         Time::default().after(self.start.elapsed())
     }
 
-    /// The moment in the operating system's terms; `None` for a moment that never comes.
+    /// Converts `time` to an [`Instant`]. Returns `None` for [`Time::NEVER`] or on overflow.
     pub fn instant(&self, time: Time) -> Option<Instant> {
         if time == Time::NEVER {
             return None;
@@ -33,7 +33,7 @@ impl Clock {
     }
 }
 
-/// The stopwatch of the node and of its log.
+/// Returns the monotonic time since the first call in this process. Used to measure durations.
 pub(crate) fn stopwatch() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
@@ -47,7 +47,7 @@ mod tests {
     fn time_converts_to_the_matching_instant() {
         let clock = Clock::start();
         let soon = clock.now().after(Duration::from_millis(100));
-        let instant = clock.instant(soon).expect("it comes");
+        let instant = clock.instant(soon).unwrap();
         assert!(instant > Instant::now());
         assert!(instant <= Instant::now() + Duration::from_millis(100));
         assert_eq!(clock.instant(Time::NEVER), None);

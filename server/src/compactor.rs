@@ -1,6 +1,6 @@
-//! Compacts by itself, while this member leads: all but the last revisions, or all that is older than some time.
+//! Auto-compaction: the leader periodically compacts history by age or by revision count.
 //!
-//! When is decided as etcd decides it. What is compacted goes through the log like any client's compaction.
+//! The schedule matches etcd's. Each compaction is proposed through Raft like a client's request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,23 +12,25 @@ use crate::event_loop::EventLoop;
 pub use crate::retention::Retention;
 use crate::services;
 
-/// How often the number of revisions is looked at; etcd's interval.
+/// The interval between checks in revision mode, as in etcd.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
-/// A long period is compacted in steps of this; etcd's as well.
+/// The longest interval between compactions in periodic mode, as in etcd.
 const STEP_MAX: Duration = Duration::from_secs(3600);
-/// The revision is noted, and a failed compaction tried again, this many times a step.
+/// How many times per compaction interval the revision is sampled and a failed compaction is
+/// retried.
 const CHECKS_PER_STEP: u32 = 10;
 
-/// Decides when to compact to which revision.
+/// Decides when to compact, and up to which revision.
 #[derive(Debug)]
 enum Schedule {
     Time {
         period: Duration,
-        /// Revisions noted lately; the first is as old as the period once there are enough.
+        /// Periodic samples of the store's revision. Once the queue is full, the first is `period`
+        /// old.
         samples: VecDeque<i64>,
-        /// When the last compaction was, or the start.
+        /// The time of the last compaction, or of startup if there has been none.
         last_compaction: Instant,
-        /// How long after that the next one may be.
+        /// The minimum delay between the last compaction and the next.
         wait: Duration,
         compacted: i64,
     },
@@ -53,7 +55,7 @@ impl Schedule {
         }
     }
 
-    /// Between two looks.
+    /// Returns the interval between two checks.
     fn interval(&self) -> Duration {
         match self {
             Self::Time { period, .. } => (*period).min(STEP_MAX) / CHECKS_PER_STEP,
@@ -61,7 +63,7 @@ impl Schedule {
         }
     }
 
-    /// Notes the revision of now, before the wait for the next look.
+    /// Samples the current revision. Called once per check interval, before sleeping.
     fn record_revision(&mut self, revision: i64) {
         let interval = self.interval();
         if let Self::Time {
@@ -76,7 +78,8 @@ impl Schedule {
         }
     }
 
-    /// The revision to compact to now, if it is time; `revision` is that of now.
+    /// Returns the revision to compact to, if a compaction is due. `revision` is the store's
+    /// current revision.
     fn due_revision(&mut self, now: Instant, revision: i64) -> Option<i64> {
         match self {
             Self::Time {
@@ -100,7 +103,7 @@ impl Schedule {
         }
     }
 
-    /// It is compacted to here.
+    /// Records a successful compaction up to `revision`.
     fn on_compacted(&mut self, now: Instant, revision: i64) {
         match self {
             Self::Time {
@@ -113,7 +116,7 @@ impl Schedule {
     }
 }
 
-/// Compacts for as long as the member runs.
+/// Runs auto-compaction for the lifetime of the member.
 pub(crate) async fn run(retention: Retention, event_loop: EventLoop) {
     let state = event_loop.state();
     let Some(mut schedule) = Schedule::new(retention, Instant::now()) else {
@@ -146,7 +149,7 @@ mod tests {
     /// The compactions of a store that gains ten revisions a minute, as (minute, revision).
     fn compactions(retention: Retention, minutes: u64) -> Vec<(u64, i64)> {
         let start = Instant::now();
-        let mut schedule = Schedule::new(retention, start).expect("it compacts");
+        let mut schedule = Schedule::new(retention, start).unwrap();
         let (mut now, mut done) = (start, Vec::new());
         let revision = |now: Instant| (now - start).as_secs() as i64 / 6;
         while now - start < Duration::from_secs(60 * minutes) {
@@ -182,7 +185,7 @@ mod tests {
         assert_eq!(
             compactions(hundred, 20),
             [(15, 50), (20, 100)],
-            "nothing before there are more than a hundred"
+            "no compaction until there are more than 100 revisions"
         );
         assert!(Schedule::new(Retention::All, Instant::now()).is_none());
     }

@@ -1,6 +1,7 @@
-//! Asks members for the hashes of their data: for the node, which compares them now and then, and before the start.
+//! Fetches KV hashes from peers for the initial and periodic corruption checks.
 //!
-//! Owns the asking alone. When to ask and what the answers mean is decided in the core.
+//! This module only makes the requests. The core schedules the periodic checks and interprets the
+//! results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,18 +26,19 @@ use crate::config::Config;
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// What the node wants to know.
+/// A request from the node to collect the KV hashes of some members.
 #[derive(Debug)]
 pub(crate) struct HashQuery {
-    /// Names the answer.
+    /// The ID that matches the result to this query.
     pub(crate) number: u64,
-    /// At which revision; `None` is that of the own hash.
+    /// The revision to hash. `None` means: hash the local store first, and use the revision of that
+    /// hash.
     pub(crate) revision: Option<Revision>,
-    /// The members to ask.
+    /// The members whose hashes are fetched.
     pub(crate) peers: Vec<MemberId>,
 }
 
-/// Answers the node's questions for as long as it asks.
+/// Executes the node's hash queries and sends the results to its inbox, until the channel closes.
 pub(crate) async fn serve_queries(
     mut queries: mpsc::UnboundedReceiver<HashQuery>,
     transport: Arc<Transport>,
@@ -95,7 +97,7 @@ pub(crate) async fn serve_queries(
     }
 }
 
-/// Hashes this member's data, beside everything else that goes on.
+/// Hashes the local store at `revision` on the blocking thread pool.
 pub(crate) async fn hash_local(
     state: &ServerState,
     revision: Revision,
@@ -115,7 +117,7 @@ fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
     Ok(MemberHash { hash, newest })
 }
 
-/// Asks a member at one of its URLs after the other.
+/// Fetches a member's KV hash, trying each of its peer URLs in order.
 async fn fetch_peer_hash(
     client: &PeerClient,
     endpoints: &[Endpoint],
@@ -163,10 +165,11 @@ fn classify_error(error: CallError) -> PeerHashError {
     }
 }
 
-/// Feature gate InitialCorruptCheck: compares what the disk held with what the others have, before this member takes part.
+/// Compares the recovered store's hash with those of the peers, before this member joins Raft.
+/// Enabled by the `InitialCorruptCheck` feature gate.
 ///
 /// # Errors
-/// In etcd's words, if the data differ.
+/// Returns etcd's error message if the hashes differ.
 pub(crate) async fn initial_check(
     config: &Config,
     wire: &TransportConfig,
@@ -228,7 +231,7 @@ pub(crate) async fn initial_check(
     Ok(())
 }
 
-/// Tells what a comparison has found.
+/// Logs the findings of a corruption check.
 pub(crate) fn log_findings(own: MemberId, findings: &[Finding]) {
     for Finding { member, kind } in findings {
         let local = format!("{:x}", own.0);

@@ -1,4 +1,4 @@
-//! The simulator's side of a member under madsim: what it decides for it, and what it sees of it.
+//! Hooks that let the simulator control and observe members under madsim.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -6,15 +6,17 @@ use std::time::Duration;
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
 
-/// What a simulated process ends with when it exits by itself; the code follows.
+/// The prefix of the panic message that signals the exit of a simulated process. The exit code
+/// follows.
 pub const EXITED: &str = "the simulated process exits with code ";
 
-/// The simulator's side of all members.
+/// The simulator's hooks, shared by all simulated members.
 pub trait Director {
-    /// How long a thread of a member takes for a batch. The threads are `consensus`, `log` and `checkpoints`.
+    /// Returns the simulated time that the named thread, such as `consensus`, `log` or
+    /// `checkpoints`, takes to process a batch.
     fn work_time(&mut self, thread: &str) -> Duration;
 
-    /// A member has appended to its log; nothing of it is synced yet.
+    /// Called when a member is about to append `write` to its WAL, before any of it is synced.
     fn on_write(&mut self, member: MemberId, write: &Write);
 }
 
@@ -22,12 +24,12 @@ thread_local! {
     static DIRECTOR: RefCell<Option<Box<dyn Director>>> = const { RefCell::new(None) };
 }
 
-/// Has all members of this thread directed from now on.
+/// Installs the hooks for all members that are simulated on this thread.
 pub fn direct(director: Box<dyn Director>) {
     DIRECTOR.set(Some(director));
 }
 
-/// Spends what a thread of this name takes for a batch.
+/// Sleeps for the simulated time that the named thread takes to process a batch.
 pub(crate) async fn simulate_work_time(thread: &str) {
     let time = DIRECTOR.with_borrow_mut(|director| {
         let director = director.as_mut()?;
@@ -39,7 +41,7 @@ pub(crate) async fn simulate_work_time(thread: &str) {
     }
 }
 
-/// Shows what a member appends.
+/// Reports a WAL append to the simulator.
 pub(crate) fn record_write(member: MemberId, write: &Write) {
     DIRECTOR.with_borrow_mut(|director| {
         if let Some(director) = director {

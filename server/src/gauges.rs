@@ -1,4 +1,4 @@
-//! What the plain HTTP pages see of the member: the numbers of this moment, and a linearizable read.
+//! Gives the HTTP endpoints access to the member: its current gauges, and linearizable reads.
 
 use bytes::Bytes;
 use quorate_core::boundary::Request;
@@ -11,7 +11,7 @@ use crate::http::Member;
 use crate::metrics::{Counter, Gauges, Metrics};
 use crate::state::ServerState;
 
-/// The member, asked from an event loop.
+/// Implements [`Member`] for the HTTP endpoints on top of an event loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalMember<'a>(pub(crate) &'a EventLoop);
 
@@ -74,7 +74,7 @@ impl Member for LocalMember<'_> {
     }
 }
 
-/// All keys that exist; counting them costs a walk down the index, whatever their number.
+/// Returns the number of live keys. Counting takes one descent of the index, not a scan.
 pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
     let everything = pb::RangeRequest {
         key: Bytes::from_static(b"\0"),
@@ -86,7 +86,7 @@ pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
     u64::try_from(counted.count).ok()
 }
 
-/// Brings the metrics of a link up to what the transport counted.
+/// Updates a peer's metrics from the transport's counters.
 fn copy_peer_metrics(metrics: &Metrics, link: &PeerStatus) {
     let peer = metrics.peer(link.member);
     let catch_up =
@@ -100,7 +100,7 @@ fn copy_peer_metrics(metrics: &Metrics, link: &PeerStatus) {
     if let Some(round_trip) = link.round_trip
         && peer.round_trip.snapshot().count() < link.probes
     {
-        // One observation a scrape: probes are as rare as scrapes.
+        // Record at most one sample per scrape, because probes are about as infrequent as scrapes.
         peer.round_trip.observe(round_trip);
     }
 }

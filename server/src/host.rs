@@ -1,13 +1,14 @@
-//! What the operating system gives a member: threads, entropy, and an end.
+//! Platform abstraction for threads, entropy and process exit, with real and madsim
+//! implementations.
 //!
-//! ```text
-//!   a worker       takes all that waits in its queue, works, and parks until there is more or its deadline comes
-//!   a loop of IO   runs on a single-threaded runtime of its own
-//! ```
+//! A member has two kinds of threads:
 //!
-//! What a thread does is written once, as a [`Worker`] or as a future; how it waits is here. In a member's process
-//! these are threads that park on a condition variable or in the runtime. Under madsim they are tasks, so that the
-//! same work runs in simulated time.
+//! - A [`Worker`] drains its queue, processes the batch, and parks until more items arrive or its
+//!   deadline passes.
+//! - An event loop runs a future on its own single-threaded runtime.
+//!
+//! In a real process these are OS threads. Under madsim they are tasks, so the same code runs in
+//! simulated time.
 
 #[cfg(not(madsim))]
 pub(crate) use self::real::{
@@ -26,38 +27,39 @@ use crate::priority::ThreadPriority;
 
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
-/// For threads that may apply entries. That is recursive, and an etcd may have let in transactions 4,998 deep. Untouched
-/// pages cost no memory.
+/// The stack size of threads that may apply entries. Applying a transaction is recursive, and etcd
+/// accepts transactions nested 4,998 deep. Untouched stack pages cost no memory.
 pub(crate) const APPLY_STACK_BYTES: usize = 64 << 20;
 
-/// What a thread with a queue does.
+/// The logic of a thread that processes batches from a [`Queue`](crate::queue::Queue).
 pub(crate) trait Worker: MaybeSend + 'static {
-    /// What waits in its queue.
+    /// The type of the queued items.
     type Item: Send + 'static;
 
-    /// Its priority where processors are short.
+    /// The scheduling priority of the worker's thread.
     #[cfg_attr(
         madsim,
         expect(dead_code, reason = "all tasks of a simulated member share one thread")
     )]
     const PRIORITY: ThreadPriority = ThreadPriority::Usual;
 
-    /// The size of its thread's stack; the usual one is that of Rust's threads.
+    /// The stack size of the worker's thread. The default is the same as Rust's.
     #[cfg_attr(
         madsim,
         expect(dead_code, reason = "all tasks of a simulated member share one thread")
     )]
     const STACK_BYTES: usize = DEFAULT_STACK_BYTES;
 
-    /// Its thread runs.
+    /// Called once on the worker's thread, before the first batch.
     fn on_start(&self) {}
 
-    /// When it works although nothing has arrived.
+    /// Returns when `work` must be called even if no item has arrived.
     fn deadline(&self) -> Option<Instant> {
         None
     }
 
-    /// Whether a batch is done so soon that who brings it may stand in, instead of waking this thread.
+    /// Returns whether the batch is cheap enough for the producer to run inline instead of waking
+    /// the worker's thread.
     #[cfg_attr(
         madsim,
         expect(dead_code, reason = "all tasks of a simulated member share one thread")
@@ -66,14 +68,14 @@ pub(crate) trait Worker: MaybeSend + 'static {
         false
     }
 
-    /// Works off everything that has arrived; `batch` is empty when the deadline has come.
+    /// Processes and drains `batch`, which is empty if the worker was woken by its deadline.
     fn work(&mut self, batch: &mut Vec<Self::Item>);
 
-    /// The queue was closed and is empty.
+    /// Called once after the queue has been closed and drained.
     fn on_close(self);
 }
 
-/// A disk that the threads of a member share.
+/// A disk handle that can be cloned and shared between the member's threads.
 pub(crate) trait SharedDisk: Disk<File: MaybeSend> + Clone + MaybeSend + 'static {}
 
 impl<D: Disk<File: MaybeSend> + Clone + MaybeSend + 'static> SharedDisk for D {}
@@ -92,19 +94,20 @@ mod real {
     use crate::priority::ThreadPriority;
     use crate::queue::{InlineWorker, Queue};
 
-    /// Tasks that a runtime runs before it looks whether other connections have something to say. Its own choice, 61,
-    /// is many milliseconds where clients are busy; a look costs less than a microsecond.
+    /// The number of tasks that a runtime polls between checks for IO events. Tokio's default of 61
+    /// can take many milliseconds under load, while a check costs less than a microsecond.
     const EVENT_INTERVAL: u32 = 8;
 
-    /// Every so many tasks, one that another thread has woken goes first: the tick, which carries the answers of the node.
+    /// How often, in task polls, the runtime prefers a task that another thread has woken. That is
+    /// the event loop's tick task, which delivers the node's responses.
     const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 
-    /// What may go to another thread.
+    /// Equivalent to `Send` in a real process. Under madsim, every type implements this trait.
     pub(crate) trait MaybeSend: Send {}
 
     impl<T: Send> MaybeSend for T {}
 
-    /// A thread that was started.
+    /// The handle of a running thread.
     #[derive(Debug)]
     pub(crate) struct Thread(JoinHandle<()>);
 
@@ -118,7 +121,8 @@ mod real {
             builder.stack_size(stack_bytes).spawn(body).map(Self)
         }
 
-        /// Waits for its end. This blocks: at that point there is nothing else left to do.
+        /// Waits for the thread to exit. This blocks the runtime, which is acceptable during
+        /// shutdown.
         pub(crate) async fn join(self) {
             if self.0.join().is_err() {
                 warn!("a thread exited with a panic");
@@ -126,7 +130,7 @@ mod real {
         }
     }
 
-    /// Starts a thread for one piece of work beside everything else.
+    /// Runs `body` on a new thread with background priority.
     pub(crate) fn start_background(
         name: &str,
         body: impl FnOnce() + Send + 'static,
@@ -137,7 +141,7 @@ mod real {
         })
     }
 
-    /// Starts a thread that works off a queue until it is closed.
+    /// Starts a thread that feeds `worker` from `queue` until the queue is closed.
     pub(crate) fn start_worker<W: Worker>(
         name: &str,
         queue: Arc<Queue<W::Item>>,
@@ -183,14 +187,13 @@ mod real {
         }
     }
 
-    /// A single-threaded runtime before its thread runs.
+    /// A single-threaded runtime whose thread has not been started yet.
     pub(crate) struct Runtime {
         runtime: tokio::runtime::Runtime,
         stack_bytes: usize,
     }
 
     impl Runtime {
-        /// One that nothing runs on yet.
         pub(crate) fn new() -> io::Result<Self> {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             builder
@@ -204,7 +207,7 @@ mod real {
             })
         }
 
-        /// The same, whose thread will have a stack of this size.
+        /// Sets the stack size of the runtime's thread.
         pub(crate) fn with_stack(self, stack_bytes: usize) -> Self {
             Self {
                 stack_bytes,
@@ -212,12 +215,12 @@ mod real {
             }
         }
 
-        /// For tasks to be run on it.
+        /// Returns a handle for spawning tasks on the runtime.
         pub(crate) fn handle(&self) -> tokio::runtime::Handle {
             self.runtime.handle().clone()
         }
 
-        /// Starts its thread, which ends with the future.
+        /// Starts the runtime's thread, which exits when the future returned by `body` completes.
         pub(crate) fn start<F: Future<Output = ()>>(
             self,
             name: &str,
@@ -234,12 +237,12 @@ mod real {
         }
     }
 
-    /// Random bits from the operating system.
+    /// Returns random bits seeded by the operating system.
     pub(crate) fn entropy() -> u64 {
         rand::random()
     }
 
-    /// Ends the process.
+    /// Flushes the log output and exits the process.
     pub(crate) fn exit(code: i32) -> ! {
         quorate_daemon::log::flush();
         std::process::exit(code)
@@ -257,24 +260,24 @@ mod simulated {
     use crate::priority::ThreadPriority;
     use crate::queue::Queue;
 
-    /// Anything: there is one thread.
+    /// Implemented for every type, because a simulation runs on a single thread.
     pub(crate) trait MaybeSend {}
 
     impl<T> MaybeSend for T {}
 
-    /// A task in place of a thread.
+    /// A task that simulates a thread.
     #[derive(Debug)]
     pub(crate) struct Thread(JoinHandle<()>);
 
     impl Thread {
-        /// Waits for its end.
+        /// Waits for the task to finish.
         pub(crate) async fn join(self) {
-            // One that was killed with its machine is not waited for.
+            // The join fails if the task was killed along with its simulated machine.
             let _ = self.0.await;
         }
     }
 
-    /// Starts a task that works off a queue until it is closed.
+    /// Starts a task that feeds `worker` from `queue` until the queue is closed.
     pub(crate) fn start_worker<W: Worker>(
         name: &str,
         queue: Arc<Queue<W::Item>>,
@@ -284,9 +287,9 @@ mod simulated {
         let task = tokio::task::spawn_local(async move {
             worker.on_start();
             let mut batch = Vec::new();
-            while queue.arrive(&mut batch, worker.deadline()).await {
+            while queue.take_async(&mut batch, worker.deadline()).await {
                 if !batch.is_empty() {
-                    crate::director::work_takes_time(&name).await;
+                    crate::director::simulate_work_time(&name).await;
                 }
                 worker.work(&mut batch);
             }
@@ -295,7 +298,7 @@ mod simulated {
         Ok(Thread(task))
     }
 
-    /// Starts a task for one piece of work.
+    /// Runs `body` in a new task.
     pub(crate) fn start_background(
         _name: &str,
         body: impl FnOnce() + 'static,
@@ -303,30 +306,30 @@ mod simulated {
         Ok(Thread(tokio::task::spawn_local(async move { body() })))
     }
 
-    /// The place of a thread's runtime among the tasks.
+    /// A placeholder for a per-thread runtime. Under madsim, all tasks share the machine's runtime.
     pub(crate) struct Runtime;
 
     impl Runtime {
-        /// There is always room.
+        /// Never fails. The signature matches the real implementation.
         pub(crate) fn new() -> io::Result<Self> {
             Ok(Self)
         }
 
-        /// Tasks have no stack of their own.
+        /// Does nothing, because tasks have no stack of their own.
         pub(crate) fn with_stack(self, _stack_bytes: usize) -> Self {
             self
         }
 
-        /// The runtime of the simulated machine.
+        /// Returns the runtime of the simulated machine.
         pub(crate) fn handle(&self) -> tokio::runtime::Handle {
             tokio::runtime::Handle::current()
         }
 
-        /// Starts its task, which ends with the future.
+        /// Starts a task that runs the future returned by `body`.
         pub(crate) fn start<F: Future<Output = ()> + 'static>(
             self,
             _name: &str,
-            _rank: ThreadPriority,
+            _priority: ThreadPriority,
             body: impl FnOnce() -> F + 'static,
         ) -> io::Result<Thread> {
             Ok(Thread(tokio::task::spawn_local(
@@ -335,13 +338,13 @@ mod simulated {
         }
     }
 
-    /// Random bits of the seed.
+    /// Returns random bits derived from the simulation's seed.
     pub(crate) fn entropy() -> u64 {
         use tokio::madsim::rand::RngCore as _;
         tokio::madsim::rand::thread_rng().next_u64()
     }
 
-    /// Ends the simulated process: the machine's supervisor starts it again.
+    /// Exits the simulated process by panicking. The simulator then restarts it.
     pub(crate) fn exit(code: i32) -> ! {
         panic!("{}{code}", crate::director::EXITED)
     }

@@ -1,24 +1,21 @@
-//! The Quorate server: the thin shell around the core.
+//! The Quorate server: the IO shell that drives the sans-IO core.
 //!
 //! ```text
-//!   clients ─► io (threads, connections) ─► services ─► driver (consensus thread: Node) ─► log writer, checkpointer
-//!                                                        └─► peers
+//! clients ─► io (connections) ─► services ─► driver (consensus thread) ─► WAL, checkpoints
+//!                                                                      └─► peers
 //! ```
 //!
-//! Nothing here decides anything about the store, the log or the cluster: the core does, and this crate gives it
-//! threads, sockets, files and a clock.
+//! The core makes all decisions about the store, the Raft log and the cluster. This crate provides
+//! it with threads, sockets, files and a clock.
 #![deny(unsafe_code)]
 #![cfg_attr(
     madsim,
-    expect(
-        deprecated,
-        reason = "what runs beside a thread runs at once in simulated time"
-    )
+    expect(deprecated, reason = "blocking tasks run immediately under madsim")
 )]
 
 mod accounting;
 #[cfg(not(madsim))]
-#[expect(unsafe_code, reason = "a function of the allocator")]
+#[expect(unsafe_code, reason = "calls mimalloc's C API")]
 mod allocator;
 pub mod auth;
 #[cfg(not(madsim))]
@@ -55,7 +52,10 @@ pub mod memory;
 pub mod metrics;
 #[cfg(all(test, not(madsim)))]
 #[path = "../tests/members/name_server.rs"]
-#[expect(dead_code, reason = "tests with real processes want more of it")]
+#[expect(
+    dead_code,
+    reason = "only the multi-process tests use the whole module"
+)]
 mod name_server;
 mod peer;
 mod peer_security;

@@ -1,6 +1,7 @@
-//! What other threads hand to one event loop: answers of the node, and the news that the store went on.
+//! Delivers the node's replies and new-revision notifications to an event loop, with coalesced
+//! wakeups.
 //!
-//! However much is handed over between two looks of the event loop, it costs one wake-up.
+//! Any number of deliveries between two ticks of the event loop cost a single wakeup.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -9,27 +10,27 @@ use quorate_core::error::RequestError;
 use quorate_core::types::Ticket;
 use tokio::sync::Notify;
 
-/// One answered request.
+/// The node's reply to one request.
 #[derive(Debug)]
 pub struct Reply {
-    /// The request.
+    /// The ID of the request.
     pub ticket: Ticket,
-    /// Its answer.
+    /// The outcome of the request.
     pub result: Result<Response, RequestError>,
 }
 
-/// Everything that arrived since the last look.
+/// Everything that has arrived in a mailbox since the event loop last emptied it.
 #[derive(Debug, Default)]
 pub struct Delivery {
-    /// Answers, in the node's order.
+    /// The replies, in the order in which the node produced them.
     pub replies: Vec<Reply>,
     /// Whether the store reached a new revision.
     pub store_advanced: bool,
-    /// Whether the node is gone: no request gets an answer any more.
+    /// Whether the node has stopped, so that no more replies will arrive.
     pub stopped: bool,
 }
 
-/// The letter box of one event loop.
+/// The channel through which other threads deliver to one event loop.
 #[derive(Debug, Default)]
 pub struct Mailbox {
     inner: Mutex<Inner>,
@@ -39,15 +40,15 @@ pub struct Mailbox {
 #[derive(Debug, Default)]
 struct Inner {
     delivery: Delivery,
-    /// Whether the event loop was woken and has not looked yet.
+    /// Whether the event loop has been woken and has not yet taken the delivery.
     woken: bool,
-    /// Whether it wants to hear that the store went on.
+    /// Whether the event loop wants to be woken for each new revision of the store.
     subscribed_to_store: bool,
 }
 
 impl Mailbox {
-    /// Hands over a batch of answers, leaving `replies` empty, and to who follows the store the news that it reached a new
-    /// revision.
+    /// Moves `replies` into the mailbox and wakes the event loop. `store_advanced` reports a new
+    /// revision, and is ignored unless the event loop has subscribed to the store.
     pub fn deliver(&self, replies: &mut Vec<Reply>, store_advanced: bool) {
         if replies.is_empty() && !store_advanced {
             return;
@@ -62,13 +63,13 @@ impl Mailbox {
         self.wake(inner);
     }
 
-    /// From now on the event loop is woken when the store goes on, or no longer. What it reads of the store after it has
-    /// begun to follow, and what it is told of, leave no gap.
+    /// Enables or disables wakeups for new revisions. An event loop that subscribes and then reads
+    /// the store misses no revision.
     pub(crate) fn subscribe_to_store(&self, subscribed: bool) {
         self.lock().subscribed_to_store = subscribed;
     }
 
-    /// Tells that the node is gone.
+    /// Notifies the event loop that the node has stopped.
     pub fn stopped(&self) {
         let mut inner = self.lock();
         inner.delivery.stopped = true;
@@ -80,19 +81,22 @@ impl Mailbox {
         self.tick.notify_one();
     }
 
-    /// Whether something has arrived since the last look.
+    /// Returns whether a delivery is waiting to be taken.
     pub(crate) fn has_delivery(&self) -> bool {
         self.lock().woken
     }
 
-    /// Waits for the next reason to tick.
+    /// Waits until a delivery arrives or a tick is scheduled.
     pub(crate) async fn wait(&self) {
         self.tick.notified().await;
     }
 
-    /// Moves everything that arrived into `into`, whose replies must be empty.
+    /// Moves the pending delivery into `into`, whose `replies` must be empty.
     pub(crate) fn take(&self, into: &mut Delivery) {
-        assert!(into.replies.is_empty(), "the last delivery was handed out");
+        assert!(
+            into.replies.is_empty(),
+            "the previous replies must have been drained"
+        );
         let mut inner = self.lock();
         inner.woken = false;
         std::mem::swap(&mut inner.delivery.replies, &mut into.replies);
@@ -138,7 +142,7 @@ mod tests {
         let result = Err(RequestError::Stopped);
         let ticket = Ticket(7);
         mailbox.deliver(&mut vec![Reply { ticket, result }], true);
-        assert!(is_woken(&mailbox), "answers always wake");
+        assert!(is_woken(&mailbox), "replies always wake the event loop");
         mailbox.take(&mut delivery);
         assert!(!delivery.store_advanced);
         assert_eq!(delivery.replies.len(), 1);

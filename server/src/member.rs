@@ -1,9 +1,15 @@
-//! The threads of one running member, and how they begin and end.
+//! Starts, connects and stops the threads of one member.
 //!
-//! ```text
-//!   main: signals, accepting      io-0 .. io-n: clients       peers: the other members
-//!   consensus: the node           log: append and sync        checkpoints: images        packing: the store
-//! ```
+//! | Thread         | Job                                           |
+//! |----------------|-----------------------------------------------|
+//! | main           | Handles signals and accepts connections       |
+//! | `io-0`..`io-n` | Serve client connections                      |
+//! | `peers`        | Exchanges messages with the other members     |
+//! | `consensus`    | Runs the node                                 |
+//! | `log`          | Appends to the WAL and syncs it               |
+//! | `checkpoints`  | Writes checkpoints                            |
+//! | `snapshots`    | Stores received snapshots                     |
+//! | `packing`      | Compresses and offloads values                |
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -47,17 +53,19 @@ use crate::start_error::StartError;
 use crate::state::{Limits, ServerState};
 use crate::vitals::Vitals;
 
-/// More IO threads than this bring nothing that was measured.
+/// The maximum number of IO threads. Benchmarks showed no gain from more.
 const IO_THREADS_MAX: usize = 4;
 
-/// The sizes that a member is made with; simulations use smaller ones.
+/// Size thresholds of a member. Simulations use smaller values than the defaults.
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
-    /// The allocated size of a log segment.
+    /// The preallocated size of a WAL segment.
     pub segment_bytes: u64,
-    /// A checkpoint is written when the log since the last one exceeds this and what the data were then.
+    /// The minimum WAL growth that triggers a checkpoint. The growth must also exceed the data size
+    /// at the previous checkpoint.
     pub checkpoint_bytes_min: u64,
-    /// Entries kept in memory for followers; older ones are read from the log.
+    /// The size limit of the Raft log cache. Followers that need older entries are served from the
+    /// WAL.
     pub log_bytes_in_memory_max: usize,
 }
 
@@ -71,7 +79,7 @@ impl Default for Tuning {
     }
 }
 
-/// How the process was called, and what is known of it so far.
+/// The configuration, command line and health monitoring state that a member starts with.
 #[derive(Clone)]
 pub(crate) struct LaunchContext<'a> {
     pub(crate) config: &'a Config,
@@ -81,9 +89,9 @@ pub(crate) struct LaunchContext<'a> {
 
 /// The threads of a running member.
 pub(crate) struct Member {
-    /// That of the main thread.
+    /// The main thread's event loop.
     pub(crate) event_loop: EventLoop,
-    /// The threads that carry clients.
+    /// The threads that serve client connections.
     pub(crate) io: Vec<IoThread>,
     peers: PeerThread,
     driver: Driver,
@@ -91,16 +99,17 @@ pub(crate) struct Member {
     backup: Option<Backup>,
 }
 
-/// The node and the threads that serve it.
+/// The consensus thread and the storage threads, with their queues.
 struct Driver {
     inbox: Arc<Queue<boundary::Input>>,
     wal_queue: Arc<Queue<replica::Work>>,
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     compression_queue: Arc<Queue<Infallible>>,
-    /// A checkpoint of gigabytes takes longer than a member may take to stop.
+    /// Cancels a running checkpoint at shutdown, because a large one could exceed the shutdown
+    /// timeout.
     cancel_checkpoint: CancelFlag,
-    /// In the order in which they end.
+    /// The threads are listed in the order in which they are joined at shutdown.
     consensus_thread: Thread,
     wal_thread: Thread,
     checkpoint_thread: Thread,
@@ -108,37 +117,38 @@ struct Driver {
     compression_thread: Thread,
 }
 
-/// What the driver has of the other members.
+/// The driver's connections to the peer thread and the backup thread, and its lease settings.
 struct DriverLinks {
     transport: Arc<Transport>,
-    /// Snapshots that come in.
+    /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,
-    /// Where the node asks for hashes.
+    /// Carries the node's corruption check queries to the peer thread.
     hash_queries: mpsc::UnboundedSender<HashQuery>,
-    /// Where entries go that a backup has asked the log for.
+    /// Carries entries read from the WAL to the automatic backup.
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
 }
 
-/// The member's side of its links to the others.
+/// The listeners and connection settings for peer traffic.
 pub(crate) struct PeerNetwork {
     pub(crate) wire: TransportConfig,
-    /// Each with whether it is for TLS.
+    /// The bound peer sockets, each with a flag that is true if it serves TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
     pub(crate) connections_max: usize,
 }
 
-/// The generators of tickets, one a slot.
+/// Partitions the request ID space into slots, so that each thread generates tickets independently.
 struct TicketSlots {
     metadata: Metadata,
-    /// Where their ids begin.
+    /// The timestamp, in milliseconds, from which request IDs start.
     begin_ms: u64,
-    /// A power of two, since answers find their way by a mask.
+    /// The number of slots. A power of two, because replies are routed by the low bits of the
+    /// ticket.
     slots: usize,
 }
 
-/// Deals out what each asking thread has of its own.
+/// Gives each event loop its own mailbox, ticket generator and random seed.
 struct LoopPartsFactory {
     parts: LoopParts,
     tickets: TicketSlots,
@@ -147,7 +157,7 @@ struct LoopPartsFactory {
 }
 
 impl Member {
-    /// Starts all threads; clients come later.
+    /// Starts all threads. The caller starts accepting clients afterward.
     pub(crate) fn start<D: SharedDisk>(
         launch: &LaunchContext<'_>,
         tuning: Tuning,
@@ -236,7 +246,7 @@ impl Member {
         }
     }
 
-    /// Ends all threads; what the log took is durable then.
+    /// Stops all threads. On return, every write that the WAL thread accepted is durable.
     pub(crate) async fn close(self) {
         for thread in self.io {
             thread.close().await;
@@ -251,7 +261,7 @@ impl Member {
 }
 
 impl TicketSlots {
-    /// For the IO threads, the main thread, the peer thread and the node itself.
+    /// Allocates a slot for each IO thread, the main thread, the peer thread and the node itself.
     fn new(metadata: Metadata, begin_ms: u64, io_count: usize) -> Self {
         let slots = (io_count + 3).next_power_of_two();
         Self {
@@ -360,7 +370,8 @@ impl Driver {
             compression_worker,
         )?;
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
-        // Without it the node would look around at its first tick only, and a member that is alone elects itself then.
+        // Wake the node immediately, so that a sole voter does not wait for the first tick to elect
+        // itself.
         inbox.push(boundary::Input::Wake);
         Ok(Self {
             inbox,

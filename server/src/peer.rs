@@ -1,5 +1,6 @@
-//! The link to the other members: a thread of its own for the peer port and the transport, so that no client can
-//! keep heartbeats waiting.
+//! The peer thread: runs the peer listeners and the Raft transport.
+//!
+//! Peer traffic has a dedicated thread so that client load cannot delay heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,38 +34,39 @@ use crate::queue::Queue;
 use crate::services;
 use crate::state::ServerState;
 
-/// How often the leader looks at the versions of the others; etcd does it about as often.
+/// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
 
-/// How often the links are looked at: a small fraction of the five seconds that they must have been up for a change, since
-/// tools wait for just these.
+/// How often the state of peer connections is polled. A membership change requires connections to
+/// have been up for five seconds, and tools wait exactly that long, so this must be much shorter.
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The peer thread, until it is stopped.
+/// The handle of the running peer thread.
 #[derive(Debug)]
 pub(crate) struct PeerThread {
-    /// The transport, for questions to peers.
+    /// The transport, which other threads use to send messages and requests to peers.
     pub(crate) transport: Arc<Transport>,
     stop: watch::Sender<bool>,
     thread: Thread,
 }
 
-/// What the peer thread needs.
+/// The arguments for starting the peer thread.
 #[derive(Debug)]
 pub(crate) struct PeerParts {
     pub(crate) identity: Identity,
     pub(crate) wire: TransportConfig,
-    /// Each with whether it is for TLS.
+    /// The bound peer sockets, each with a flag that is true if it serves TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
     pub(crate) connections_max: usize,
-    /// The thread asks the node like those of clients do.
+    /// The parts of the thread's event loop, through which it sends requests to the node like an IO
+    /// thread.
     pub(crate) event_loop: LoopParts,
-    /// Takes snapshots.
+    /// Receives incoming snapshots.
     pub(crate) snapshots: SnapshotReceiver,
-    /// What the node wants to know of the others' data.
+    /// The node's requests for the KV hashes of peers.
     pub(crate) hash_queries: mpsc::UnboundedReceiver<HashQuery>,
-    /// Told when a peer says that this member is no longer one.
+    /// Asks the main thread to stop the member when a peer reports that it has been removed.
     pub(crate) stop_sender: mpsc::UnboundedSender<String>,
 }
 
@@ -76,9 +78,9 @@ struct PeerListeners {
 }
 
 impl PeerThread {
-    /// Makes the transport and starts the thread.
+    /// Creates the transport and starts the thread.
     pub(crate) fn start(parts: PeerParts) -> std::io::Result<Self> {
-        // It stands in for the consensus thread.
+        // This thread may apply entries inline, so it needs the same stack as the consensus thread.
         let runtime = Runtime::new()?.with_stack(APPLY_STACK_BYTES);
         let (inbox, state) = (
             Arc::clone(&parts.event_loop.inbox),
@@ -118,14 +120,14 @@ impl PeerThread {
         })
     }
 
-    /// Ends all links and the thread.
+    /// Closes all peer connections and joins the thread.
     pub(crate) async fn close(self) {
         self.stop.send_replace(true);
         self.thread.join().await;
     }
 }
 
-/// Hands events to the node, as one batch.
+/// Converts transport events to inputs and passes them to the node as one batch.
 fn deliver(
     inbox: &Queue<Input>,
     state: &ServerState,
@@ -140,7 +142,7 @@ fn deliver(
             PeerEvent::Removed { by } => {
                 warn!(by = %format_args!("{:x}", by.0), "{REMOVED}");
                 state.is_removed.send_replace(true);
-                // The main thread may be ending already.
+                // The send fails if the main thread is already shutting down.
                 let _ = stop_sender.send(REMOVED.to_owned());
             }
         }
@@ -179,10 +181,12 @@ async fn serve(
     let service = Arc::new(service.with_connections_max(listeners.connections_max));
     let mut tasks = JoinSet::new();
     for (listener, is_secure) in listeners.listeners {
-        let listener = Listener::adopt(listener).expect("it was bound without blocking");
+        let listener =
+            Listener::adopt(listener).expect("the listener was bound in non-blocking mode");
         let mut stopped = stopped.clone();
         let stop = async move {
-            // An error says that the main thread is gone.
+            // An error means that the main thread has dropped the sender, which also stops the
+            // listener.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let service = Arc::clone(&service);
@@ -194,7 +198,8 @@ async fn serve(
     while tasks.join_next().await.is_some() {}
 }
 
-/// Tells the leading node what the others run: the cluster's version follows from it.
+/// While this member is the leader, reports each peer's server version to the node, which derives
+/// the cluster version from them.
 async fn poll_versions(
     transport: Arc<Transport>,
     state: Arc<ServerState>,
@@ -219,7 +224,8 @@ async fn poll_versions(
     }
 }
 
-/// Tells the node which links are up, and since when: changes of the members depend on it.
+/// Reports to the node whenever a peer connection goes up or down. The node uses this to validate
+/// membership changes.
 async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
     let mut known: BTreeMap<MemberId, Option<Instant>> = BTreeMap::new();
     loop {
@@ -250,10 +256,10 @@ async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
     }
 }
 
-/// This member, as the peer port shows it.
+/// Serves the peer API from this member's state.
 #[derive(Debug)]
 struct LocalPeerNode {
-    /// Where its questions to the node are asked.
+    /// The event loop through which requests reach the node.
     event_loop: EventLoop,
     snapshots: SnapshotReceiver,
 }

@@ -1,6 +1,6 @@
-//! TLS between members, from the configuration to what the links take.
+//! Builds the timeouts and TLS configuration of peer connections.
 //!
-//! What certificates are compared with is the business of `net`.
+//! Certificate verification is implemented in the `net` crate.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::certificates;
 use crate::config::{Config, texts};
 use crate::start_error::StartError;
 
-/// How connections to peers are made and watched.
+/// Returns the settings of peer connections: timeouts, local address and TLS.
 pub(crate) fn wire(config: &Config) -> Result<TransportConfig, StartError> {
     Ok(TransportConfig {
         dial_timeout: Duration::from_secs(1) + config.election_timeout(),
@@ -29,7 +29,8 @@ pub(crate) fn wire(config: &Config) -> Result<TransportConfig, StartError> {
     })
 }
 
-/// The address that connections to peers come from, if one is to be chosen.
+/// Returns the source address for outgoing peer connections, if the `SetMemberLocalAddr` feature
+/// gate is enabled.
 fn local_address(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled("SetMemberLocalAddr") {
         return None;

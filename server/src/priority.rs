@@ -14,21 +14,23 @@
 //! Since Linux 6.12 a thread can request short time slices without any privilege. That lowers the
 //! scheduling latency of the member's threads and leaves their CPU share unchanged.
 
-/// What a thread is to the others of its process.
+/// The scheduling class of a thread, relative to the other threads of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ThreadPriority {
-    /// All clients wait for it, and each time for about a millisecond at most.
+    /// Latency-critical threads that every client depends on. They run for about a millisecond at
+    /// most at a time.
     First,
-    /// As it was started.
+    /// Threads that serve connections. They keep the priority that the process was started with.
     Usual,
-    /// Long work: checkpoints and backups, large ranges and answers, hashes of passwords and of the store.
+    /// Long-running work: checkpoints, backups, large ranges and responses, and hashing passwords
+    /// or the store.
     Background,
 }
 
 #[cfg(all(not(madsim), not(target_os = "linux")))]
 impl ThreadPriority {
-    /// Does nothing: priorities are those of whole processes here.
-    pub(crate) fn take(self) {}
+    /// Does nothing, because priorities apply to whole processes on this platform.
+    pub(crate) fn set_for_current_thread(self) {}
 }
 
 #[cfg(all(not(madsim), target_os = "linux"))]
@@ -41,20 +43,23 @@ mod linux {
 
     use super::ThreadPriority;
 
-    /// More would not change anything: all others together get no more than a thirtieth of the processor meanwhile.
+    /// The nice value of latency-critical threads. A lower one would gain nothing: at this value,
+    /// other threads already get only about a thirtieth of a contended CPU.
     const FIRST_NICE: i32 = -15;
 
-    /// The shortest slice that there is.
+    /// The shortest time slice that Linux allows.
     const FIRST_SLICE: Duration = Duration::from_micros(100);
 
-    /// Shorter than any that the kernel chooses.
+    /// Shorter than the kernel's default time slice on any machine.
     const USUAL_SLICE: Duration = Duration::from_micros(400);
 
-    /// As short: who loses the processor after a long one waits for as much longer.
+    /// Background threads also use the shortest slice, because a thread that has run for a long
+    /// slice waits correspondingly longer to be scheduled again.
     const BACKGROUND_SLICE: Duration = FIRST_SLICE;
 
     impl ThreadPriority {
-        /// Gives this rank to the calling thread, as far as the process has the right to.
+        /// Sets the calling thread's nice value and time slice, as far as the process's privileges
+        /// allow.
         pub(crate) fn set_for_current_thread(self) {
             let Ok(current) = getpriority_process(None) else {
                 return;
@@ -79,8 +84,9 @@ mod linux {
         }
     }
 
-    /// For the calling thread. Kernels that know of none take no notice.
-    #[expect(unsafe_code, reason = "no crate offers this call to the system")]
+    /// Requests a scheduler time slice for the calling thread. Kernels before 6.12 ignore the
+    /// request.
+    #[expect(unsafe_code, reason = "no crate wraps this system call")]
     fn set_slice(slice: Duration) -> io::Result<()> {
         let attributes = libc::sched_attr {
             size: size_of::<libc::sched_attr>() as u32,
@@ -92,7 +98,7 @@ mod linux {
             sched_deadline: 0,
             sched_period: 0,
         };
-        // SAFETY: the kernel reads as many bytes as `size` says, and keeps no pointer to them.
+        // SAFETY: The kernel reads `attributes.size` bytes and does not keep the pointer.
         let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
         if result == 0 {
             Ok(())
@@ -110,14 +116,14 @@ mod linux {
         fn nice_of(body: impl FnOnce() + Send + 'static) -> i32 {
             let thread = thread::spawn(move || {
                 body();
-                getpriority_process(None).expect("a thread knows its own")
+                getpriority_process(None).expect("a thread can read its own priority")
             });
-            thread.join().expect("nothing panics")
+            thread.join().expect("the thread does not panic")
         }
 
         #[test]
         fn priority_affects_only_the_calling_thread() {
-            let current = getpriority_process(None).expect("a thread knows its own");
+            let current = getpriority_process(None).expect("a thread can read its own priority");
             assert_eq!(
                 nice_of(|| ThreadPriority::Usual.set_for_current_thread()),
                 current
@@ -136,19 +142,19 @@ mod linux {
             assert_eq!(getpriority_process(None), Ok(current));
         }
 
-        #[expect(unsafe_code, reason = "no crate offers this call to the system")]
+        #[expect(unsafe_code, reason = "no crate wraps this system call")]
         fn slice_of(priority: ThreadPriority) -> Duration {
             let thread = thread::spawn(move || {
                 priority.set_for_current_thread();
-                // SAFETY: all zeros are a value of this structure of numbers.
+                // SAFETY: `sched_attr` contains only integers, so all zeros is a valid value.
                 let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
                 let (into, size) = (&raw mut attributes, size_of::<libc::sched_attr>());
-                // SAFETY: the kernel writes no more than `size` bytes there.
+                // SAFETY: The kernel writes at most `size` bytes to `into`.
                 let result = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, into, size, 0) };
-                assert_eq!(result, 0, "a thread may ask for its own");
+                assert_eq!(result, 0, "a thread can read its own scheduling attributes");
                 Duration::from_nanos(attributes.sched_runtime)
             });
-            thread.join().expect("nothing panics")
+            thread.join().expect("the thread does not panic")
         }
 
         #[test]
@@ -159,7 +165,7 @@ mod linux {
                 ThreadPriority::Background,
             ]
             .map(slice_of);
-            // Older kernels know of no slices.
+            // Kernels without configurable time slices report zero.
             let supports_slices = usual > Duration::ZERO;
             assert!(!supports_slices || (first < usual && background < usual));
         }

@@ -1,8 +1,8 @@
-//! What the kernel says about this process, read at a scrape; what it does not say is left out.
+//! Reads process statistics from `/proc` for each metrics scrape.
 
 use std::fs;
 
-/// One look at the process.
+/// A sample of the process's resource usage. A field is `None` if the kernel does not report it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProcessStats {
     pub(crate) cpu_seconds: Option<f64>,
@@ -16,12 +16,12 @@ pub(crate) struct ProcessStats {
     pub(crate) network_sent_bytes: Option<f64>,
 }
 
-/// How many file descriptors this process may have, as far as the system tells.
+/// Returns the soft limit on open files, if the kernel reports it.
 pub fn file_descriptor_limit() -> Option<u64> {
     ProcessStats::read().fds_max.map(|limit| limit as u64)
 }
 
-/// The kernel's clock ticks a second as it shows them to processes: fixed on Linux.
+/// `USER_HZ`, the unit of times in `/proc`. It is constant on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl ProcessStats {
@@ -40,7 +40,8 @@ impl ProcessStats {
         let Ok(stat) = fs::read_to_string("/proc/self/stat") else {
             return;
         };
-        // The second field is a name in parentheses and may hold anything; the third is the first behind it.
+        // Field 2 is the command name in parentheses and may contain any character, so parse from
+        // field 3.
         let Some((_, rest)) = stat.rsplit_once(')') else {
             return;
         };
@@ -99,7 +100,8 @@ impl ProcessStats {
     }
 }
 
-/// From the status file, since the stat file counts pages of a size that only a system call tells.
+/// Reads the resident set size from `/proc/self/status`. The `stat` file reports it in pages, whose
+/// size would take another system call to find.
 fn resident_bytes() -> Option<f64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let kibibytes = status

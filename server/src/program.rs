@@ -1,4 +1,4 @@
-//! The program `quorate`: arguments in, a running member or an exit code out.
+//! The entry point of the `quorate` binary: parses the arguments and runs a member or a proxy.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -10,14 +10,15 @@ use crate::config::{self, ConfigRejection, Outcome};
 use crate::log::{self, lines};
 use crate::{allocator, disk, proxy, run};
 
-/// The exit code of a misused command line.
+/// The exit code for an invalid command line.
 const USAGE_EXIT_CODE: u8 = 2;
 
-/// Runs the program with this process's arguments and environment. A panic on any thread ends the process.
+/// Runs `quorate` with this process's arguments and environment. A panic on any thread aborts the
+/// process.
 #[must_use]
 pub fn main() -> ExitCode {
     allocator::log_failures();
-    // A thread that has panicked leaves a member that only looks alive: the whole process ends instead.
+    // Abort on any panic, because a member with a dead thread would still look alive.
     std::panic::set_hook(Box::new(|panic| {
         lines::fatal("panic", panic);
         let backtrace = std::backtrace::Backtrace::force_capture();
@@ -36,7 +37,7 @@ fn dispatch() -> ExitCode {
     if let Some(code) = proxy::run(&arguments) {
         return code;
     }
-    // Before the configuration is checked, which rejects a limit that is too low.
+    // Raise the limit first, because validating the configuration rejects a limit that is too low.
     quorate_daemon::open_files::raise_limit();
     let environment: Vec<_> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -44,7 +45,7 @@ fn dispatch() -> ExitCode {
     match config::parse(&arguments[1..], &environment) {
         Outcome::Print(text) => {
             let text = reorder_version_for_etcd(text, &arguments[0]);
-            // A reader that closes the pipe, as `head` does, has read enough.
+            // Ignore write errors: a reader such as `head` may close the pipe early.
             let _ = std::io::stdout().write_all(text.as_bytes());
             ExitCode::SUCCESS
         }
@@ -57,7 +58,8 @@ fn dispatch() -> ExitCode {
     }
 }
 
-/// Scripts take the first line of `etcd --version` for the version of etcd.
+/// Moves Quorate's own version line to the end if the binary was invoked as `etcd`. Scripts parse
+/// the first line of `etcd --version` as the etcd version.
 fn reorder_version_for_etcd(text: String, binary: &str) -> String {
     let is_etcd = Path::new(binary).file_name() == Some("etcd".as_ref());
     match text.split_once('\n') {
@@ -69,7 +71,7 @@ fn reorder_version_for_etcd(text: String, binary: &str) -> String {
 }
 
 fn report_invalid_config(refusal: &ConfigRejection, arguments: &[String]) -> ExitCode {
-    // A log that cannot be had is no reason to hide the other one.
+    // Ignore a failure to initialize logging, so that it does not hide the configuration error.
     let _ = log::init(&config::LogConfig::default());
     lines::refused(refusal, arguments);
     ExitCode::FAILURE

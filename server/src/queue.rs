@@ -1,60 +1,63 @@
-//! The queue in front of a thread: the consensus thread's inbox, the log writer's work.
+//! A batching multi-producer, single-consumer queue with a caller-runs fast path.
 //!
-//! Many threads add, one takes everything at once. A thread adds what it has as one batch: one lock, and one
-//! wake-up only if the taker sleeps. The queue itself has no bound: each thread that adds for clients bounds what it
-//! has open (`event_loop`), peers are bounded by their transport, and the node bounds what it has in flight.
+//! A producer appends a whole batch under one lock, and wakes the consumer only if it is asleep.
+//! The consumer takes all queued items at once. The queue is unbounded because its producers are
+//! bounded: each event loop limits its open requests, the transport limits peers, and the node
+//! limits its work in flight.
 //!
-//! To wake a thread costs more than a short piece of its work. So a thread that sleeps leaves its worker in the queue, and
-//! whoever comes with such a piece may stand in for it. There is one worker, and one thread has it at a time.
+//! Waking a thread costs more than processing a small batch. A sleeping consumer therefore parks
+//! its worker in the queue, and a producer with a cheap batch may run that worker inline. Only one
+//! thread holds the worker at a time.
 
 use std::fmt;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// What waits for one thread.
+/// The input queue of one consumer thread.
 #[derive(Debug)]
 pub struct Queue<T> {
     state: Mutex<QueueState<T>>,
     arrived: Condvar,
-    /// Where a task waits instead of a thread.
+    /// Replaces the condition variable under madsim, where the consumer is a task.
     #[cfg(madsim)]
     notify: tokio::sync::Notify,
 }
 
-/// What the taker does with its items, as far as another thread can do it, too.
+/// The consumer's logic, as an object that a producer can run inline while the consumer sleeps.
 pub(crate) trait InlineWorker<T>: Send {
-    /// Whether this batch is done so soon that another thread is to do it.
+    /// Returns whether `batch` is cheap enough to run on the producer's thread.
     fn can_run_inline(&self, batch: &[T]) -> bool;
 
-    /// Works off a batch and leaves it empty.
+    /// Processes and drains `batch`.
     fn work(&mut self, batch: &mut Vec<T>);
 
-    /// When it works although nothing has arrived.
+    /// Returns when `work` must be called even if no item has arrived.
     fn deadline(&self) -> Option<Instant>;
 
-    /// The queue was closed and is empty.
+    /// Called once after the queue has been closed and drained.
     #[cfg(not(madsim))]
     fn on_close(self: Box<Self>);
 }
 
 impl<T> fmt::Debug for dyn InlineWorker<T> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Lent")
+        out.write_str("InlineWorker")
     }
 }
 
 #[derive(Debug)]
 struct QueueState<T> {
     items: Vec<T>,
-    /// Whether the taker sleeps and has not been woken yet.
+    /// Whether the consumer is asleep and has not been notified yet.
     asleep: bool,
-    /// Set once: the taker ends after what is queued.
+    /// Whether the queue is closed. The consumer exits after processing the remaining items.
     closed: bool,
-    /// The worker of a taker that waits, unless somebody stands in.
+    /// The sleeping consumer's worker. `None` while any thread is running it.
     parked_worker: Option<Box<dyn InlineWorker<T>>>,
-    /// Whether somebody does; that thread wakes the taker afterwards, if there is a reason.
+    /// Whether a producer is running the worker inline. That producer wakes the consumer afterward
+    /// if necessary.
     is_running_inline: bool,
-    /// When a taker that has lent its worker wakes by itself.
+    /// The time at which the sleeping consumer wakes up without a notification.
     wake_at: Option<Instant>,
 }
 
@@ -95,8 +98,9 @@ impl<T> Queue<T> {
         self.wake(state);
     }
 
-    /// The same; but a short batch that would be the next one is worked off here and now. The caller must hold no lock that
-    /// the worker may take.
+    /// Like [`Queue::append`], but processes a cheap batch on the calling thread if the queue is
+    /// empty and the consumer is asleep. The caller must not hold any lock that the worker may
+    /// take.
     pub(crate) fn append_or_run_inline(&self, batch: &mut Vec<T>) {
         if batch.is_empty() {
             return;
@@ -124,27 +128,27 @@ impl<T> Queue<T> {
         }
     }
 
-    /// How many items wait at this moment; for metrics.
+    /// Returns the number of queued items, for metrics.
     pub fn len(&self) -> usize {
         self.lock().items.len()
     }
 
-    /// Whether none waits.
+    /// Returns whether no item is queued.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Makes [`Queue::take`] answer false once everything queued so far was taken.
+    /// Closes the queue. [`Queue::take`] returns `false` once the remaining items have been taken.
     pub fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         self.wake(state);
     }
 
-    /// Waits until there is something, or until `deadline`, and moves everything into `into`, which must be empty.
-    /// False when it is closed and drained.
+    /// Waits for an item or for `deadline`, then moves all queued items into `into`, which must be
+    /// empty. Returns `false` if the queue is closed and drained.
     pub fn take(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        assert!(into.is_empty(), "the last batch was handled");
+        assert!(into.is_empty(), "the previous batch must have been drained");
         let mut state = self.lock();
         while state.items.is_empty() {
             if state.closed {
@@ -173,7 +177,9 @@ impl<T> Queue<T> {
         true
     }
 
-    /// As [`Queue::take`], until the deadline of the worker or `until`; others may stand in meanwhile. Gives it back.
+    /// Like [`Queue::take`], but parks `worker` in the queue while waiting, so that producers can
+    /// run it inline. Waits no longer than the worker's deadline or `until`. Returns the worker,
+    /// and `false` if the queue is closed and drained.
     #[cfg(not(madsim))]
     pub(crate) fn take_or_park(
         &self,
@@ -181,7 +187,7 @@ impl<T> Queue<T> {
         worker: Box<dyn InlineWorker<T>>,
         until: Instant,
     ) -> (Box<dyn InlineWorker<T>>, bool) {
-        assert!(into.is_empty(), "the last batch was handled");
+        assert!(into.is_empty(), "the previous batch must have been drained");
         let mut state = self.lock();
         state.parked_worker = Some(worker);
         loop {
@@ -202,14 +208,17 @@ impl<T> Queue<T> {
         }
         state.asleep = false;
         std::mem::swap(&mut state.items, into);
-        let worker = state.parked_worker.take().expect("nobody stands in");
+        let worker = state
+            .parked_worker
+            .take()
+            .expect("the loop exits only while the worker is parked");
         (worker, !state.closed || !into.is_empty())
     }
 
-    /// As [`Queue::take`], for a task in simulated time.
+    /// The async version of [`Queue::take`], for consumers that are madsim tasks.
     #[cfg(madsim)]
     pub(crate) async fn take_async(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        assert!(into.is_empty(), "the last batch was handled");
+        assert!(into.is_empty(), "the previous batch must have been drained");
         loop {
             {
                 let mut waiting = self.lock();
@@ -286,7 +295,7 @@ mod tests {
             all.append(&mut taken);
         }
         for writer in writers {
-            writer.join().expect("the writer only pushes");
+            writer.join().unwrap();
         }
         all.sort_unstable();
         assert_eq!(all, (0..4_000).collect::<Vec<_>>());
@@ -314,7 +323,7 @@ mod tests {
         assert!(!queue.take(&mut taken, None));
     }
 
-    /// What was worked off, and on which thread.
+    /// Reports each processed batch with the ID of the thread that processed it.
     type Processed = std::sync::mpsc::Sender<(Vec<u8>, std::thread::ThreadId)>;
 
     const EXPENSIVE: u8 = 0;
@@ -339,7 +348,7 @@ mod tests {
             }
             self.deadline = batch.contains(&SETS_A_DEADLINE).then(Instant::now);
             let done = (std::mem::take(batch), std::thread::current().id());
-            self.done.send(done).expect("the test listens");
+            self.done.send(done).unwrap();
         }
 
         fn deadline(&self) -> Option<Instant> {
@@ -349,7 +358,8 @@ mod tests {
         fn on_close(self: Box<Self>) {}
     }
 
-    /// The batches that follow from one item for a taker that sleeps, and whether its bringer has worked them off.
+    /// Submits `item` to a sleeping consumer. Returns the next `batches` batches that are
+    /// processed, each with whether it ran inline.
     fn submit_to_parked_worker(item: u8, batches: usize) -> Vec<(Vec<u8>, bool)> {
         let queue = Arc::new(Queue::default());
         let (done, processed) = std::sync::mpsc::channel();
@@ -373,18 +383,14 @@ mod tests {
             std::thread::yield_now();
         }
         queue.append_or_run_inline(&mut vec![item]);
-        let next = |_| {
-            processed
-                .recv_timeout(Duration::from_secs(60))
-                .expect("it is woken")
-        };
+        let next = |_| processed.recv_timeout(Duration::from_secs(60)).unwrap();
         let here = std::thread::current().id();
         let results = (0..batches)
             .map(next)
             .map(|(batch, by)| (batch, by == here));
         let results = results.collect();
         queue.close();
-        consumer.join().expect("it ends");
+        consumer.join().unwrap();
         results
     }
 

@@ -1,13 +1,13 @@
-//! What is kept of the history.
+//! The retention policy of auto-compaction.
 
 use std::time::Duration;
 
-/// What `--auto-compaction-mode` and `--auto-compaction-retention` ask for.
+/// How much history to keep, from `--auto-compaction-mode` and `--auto-compaction-retention`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
     /// Keep everything.
     All,
-    /// Keep what was written within this time.
+    /// Keep the revisions that were written within this period.
     Time(Duration),
     /// Keep this many revisions.
     Revisions(i64),

@@ -1,11 +1,12 @@
-//! The calls of etcd's API, and what the server must know of each.
+//! A table of etcd's gRPC methods and their properties: name, streaming type, admission and access.
 //!
-//! Owns no call itself. A new one is a variant here, and a compile error until its row answers every question:
-//! admission, permission, metrics and names all ask this type.
+//! Admission control, authorization and metrics all consult this table. A new method is a new
+//! variant of [`Rpc`], which does not compile until its row is filled in. The handlers are in
+//! `services`.
 
 use std::sync::LazyLock;
 
-/// One call of the API.
+/// A gRPC method of the etcd API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rpc {
     Range,
@@ -62,56 +63,59 @@ pub(crate) enum Rpc {
     Resign,
 }
 
-/// What is known of a call.
+/// The static properties of a gRPC method.
 #[derive(Clone, Copy, Debug)]
 struct RpcInfo {
-    /// With its package.
+    /// The service name, including its protobuf package.
     service: &'static str,
     name: &'static str,
     method_type: MethodType,
     admission: Admission,
     access: Access,
-    /// How etcd calls its requests where it measures how long those take that read or go through the log.
+    /// The `type` label in etcd's request duration metric, for the reads and proposals that etcd
+    /// measures.
     request_type: Option<&'static str>,
 }
 
-/// How messages flow; the label `grpc_type`.
+/// The streaming type of a gRPC method, which is the `grpc_type` label in metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MethodType {
-    /// One message each way.
+    /// One request and one response.
     Unary,
-    /// One in, many out.
+    /// One request and a stream of responses.
     ServerStream,
-    /// Many both ways.
+    /// A stream of requests and a stream of responses.
     BidiStream,
 }
 
-/// When a member answers a call.
+/// The conditions under which a member accepts an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// When it votes, and the node has not too much to do.
+    /// Accepted only by a voter that is not overloaded.
     Voters,
-    /// Also when it is a learner.
+    /// Accepted by a voter or a learner that is not overloaded.
     Learners,
-    /// Also when the node has too much to do.
+    /// Accepted by any member, even under overload.
     Always,
 }
 
-/// The rights that a call needs while auth is on.
+/// The privileges that an RPC requires while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Every caller.
+    /// No authentication is required.
     Anyone,
-    /// Every user.
+    /// Any authenticated user may call the method.
     Users,
-    /// Users with the role `root`.
+    /// The caller must have the `root` role.
     Admins,
-    /// What is asked for decides, when it is served or applied.
+    /// The required permissions depend on the request, and are checked when it is served or
+    /// applied.
     ByRules,
 }
 
 impl Rpc {
-    /// All of them. Those that etcd counts come first, in the order in which it tells their numbers.
+    /// All methods in declaration order. Those with gRPC metrics in etcd come first, in the order
+    /// in which etcd reports them.
     const ALL: [Self; 52] = [
         Self::Range,
         Self::RangeStream,
@@ -167,7 +171,7 @@ impl Rpc {
         Self::Resign,
     ];
 
-    /// How many of them etcd counts.
+    /// The number of methods, at the start of `ALL`, for which etcd reports gRPC metrics.
     pub(crate) const METERED_COUNT: usize = 45;
 
     const fn info(self) -> RpcInfo {
@@ -279,59 +283,59 @@ impl Rpc {
         }
     }
 
-    /// The call with a path such as `/etcdserverpb.KV/Put`.
+    /// Looks up a method by its request path, such as `/etcdserverpb.KV/Put`.
     pub(crate) fn from_path(path: &str) -> Option<Self> {
         static PATHS: LazyLock<[String; Rpc::ALL.len()]> =
             LazyLock::new(|| Rpc::ALL.map(Rpc::path));
-        // The frequent ones come first, and are found sooner than a hash is made.
+        // The most frequent methods come first, so a linear search is faster than hashing.
         PATHS
             .iter()
             .position(|known| known == path)
             .map(Self::from_index)
     }
 
-    /// The path of its requests.
+    /// Returns the method's HTTP/2 request path.
     pub(crate) fn path(self) -> String {
         format!("/{}/{}", self.service(), self.name())
     }
 
-    /// Its place among those that etcd counts.
+    /// Returns the method's index in the gRPC metrics, or `None` if etcd reports none for it.
     pub(crate) fn metrics_index(self) -> Option<usize> {
         let index = self as usize;
         (index < Self::METERED_COUNT).then_some(index)
     }
 
-    /// The call that has this place.
+    /// Returns the method at `index` in declaration order.
     pub(crate) const fn from_index(index: usize) -> Self {
         Self::ALL[index]
     }
 
-    /// Its service, with the package.
+    /// Returns the service name, including its protobuf package.
     pub(crate) const fn service(self) -> &'static str {
         self.info().service
     }
 
-    /// Its name in its service.
+    /// Returns the method name without its service.
     pub(crate) const fn name(self) -> &'static str {
         self.info().name
     }
 
-    /// How its messages flow.
     pub(crate) const fn method_type(self) -> MethodType {
         self.info().method_type
     }
 
-    /// When a member answers it.
+    /// Returns the conditions under which a member accepts this RPC.
     pub(crate) fn admission(self) -> Admission {
         self.info().admission
     }
 
-    /// The rights that it needs.
+    /// Returns the privileges that this RPC requires.
     pub(crate) fn access(self) -> Access {
         self.info().access
     }
 
-    /// The label `type` of its durations, if they are measured.
+    /// Returns the `type` label in the request duration metric, or `None` if the method is not
+    /// measured.
     pub(crate) fn request_type(self) -> Option<&'static str> {
         self.info().request_type
     }
@@ -348,13 +352,14 @@ mod tests {
     #[test]
     fn table_matches_the_protobuf_definitions() {
         let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET);
-        let files = files.expect("the embedded descriptors are sound");
-        let pool = DescriptorPool::from_file_descriptor_set(files).expect("they fit together");
+        let files = files.unwrap();
+        let pool = DescriptorPool::from_file_descriptor_set(files).unwrap();
         let mut defined = 0;
         for service in pool.services() {
             for method in service.methods() {
                 let path = format!("/{}/{}", service.full_name(), method.name());
-                let rpc = Rpc::from_path(&path).unwrap_or_else(|| panic!("{path} is not known"));
+                let rpc = Rpc::from_path(&path)
+                    .unwrap_or_else(|| panic!("{path} is missing from the table"));
                 let method_type = match (method.is_client_streaming(), method.is_server_streaming())
                 {
                     (false, false) => MethodType::Unary,
@@ -365,7 +370,7 @@ mod tests {
                 defined += 1;
             }
         }
-        assert!(defined > 40, "only {defined} calls are defined");
+        assert!(defined > 40, "only {defined} methods are defined");
     }
 
     #[test]

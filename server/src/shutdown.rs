@@ -1,8 +1,9 @@
-//! The end of the process: on a signal, or when the node itself stops.
+//! Graceful shutdown, after a signal or when the node stops itself.
 //!
-//! An orderly end hands leadership over and writes a checkpoint, each within a bound. More signals do not disturb it,
-//! as in etcd: GNU `timeout` sends two, and so do scripts that stop a process and then its group. Only an operator who
-//! has waited and then interrupts (Ctrl-C) ends it at once. Whatever hangs, a watchdog ends the process.
+//! A graceful shutdown transfers leadership and writes a checkpoint, each with a timeout. As in
+//! etcd, further signals do not interrupt it, because GNU `timeout` sends two, and so do scripts
+//! that signal a process and then its group. Only a later SIGINT (Ctrl-C) forces an immediate exit.
+//! If the shutdown hangs, a watchdog exits the process.
 
 use std::time::Duration;
 
@@ -12,17 +13,19 @@ use tracing::{info, warn};
 
 use crate::event_loop::EventLoop;
 
-/// From the first signal to the end of the process, whatever hangs.
+/// The time after which the watchdog exits a process that is still shutting down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An interrupt that comes sooner after the first signal is an echo of it.
+/// A SIGINT within this time of the first signal is treated as a duplicate and ignored.
 #[cfg(not(madsim))]
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
-/// A leader that cannot hand over in this time leaves the others to elect.
+/// How long a leader tries to transfer leadership. If that fails, the other members hold an
+/// election.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// A checkpoint that takes longer is given up: the log holds everything.
+/// How long to wait for the final checkpoint. Abandoning it is safe because the WAL has every
+/// entry.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(madsim)]
@@ -42,14 +45,14 @@ mod system {
 
     const INTERRUPT: &str = "interrupt";
 
-    /// The signals that end the process.
+    /// Receives SIGINT and SIGTERM.
     pub(crate) struct Signals {
         interrupt: Signal,
         terminate: Signal,
     }
 
     impl Signals {
-        /// From now on the signals arrive here instead of ending the process.
+        /// Installs the signal handlers, so that these signals do not kill the process.
         pub(crate) fn listen() -> std::io::Result<Self> {
             Ok(Self {
                 interrupt: signal(SignalKind::interrupt())?,
@@ -57,7 +60,7 @@ mod system {
             })
         }
 
-        /// Waits for the next one and gives its name.
+        /// Waits for the next signal and returns its name.
         pub(crate) async fn next(&mut self) -> &'static str {
             tokio::select! {
                 _ = self.interrupt.recv() => INTERRUPT,
@@ -65,7 +68,8 @@ mod system {
             }
         }
 
-        /// From now on the process ends: soon, or at once if an operator insists, or when the watchdog says so.
+        /// Bounds the shutdown: the process exits on a later SIGINT, or when the shutdown timeout
+        /// expires.
         pub(crate) fn arm_forced_exit(mut self) {
             let since = Instant::now();
             tokio::spawn(async move {
@@ -84,7 +88,7 @@ mod system {
                     );
                 }
             });
-            // A thread, since the runtime may be what hangs.
+            // The watchdog is a separate thread because the runtime itself may hang.
             std::thread::spawn(|| {
                 std::thread::sleep(SHUTDOWN_TIMEOUT);
                 warn!("shutdown timed out; exiting immediately");
@@ -93,7 +97,8 @@ mod system {
         }
     }
 
-    /// Whether a signal that comes so long after the first one is to end the process without an orderly end.
+    /// Returns whether a signal that arrives `waited` after the first one skips the graceful
+    /// shutdown.
     fn forces_exit(name: &str, waited: Duration) -> bool {
         name == INTERRUPT && waited >= DUPLICATE_SIGNAL_WINDOW
     }
@@ -116,7 +121,7 @@ mod system {
 mod simulated {
     use super::SHUTDOWN_TIMEOUT;
 
-    /// The interrupt that the simulator sends.
+    /// Receives the simulator's Ctrl-C.
     pub(crate) struct Signals;
 
     impl Signals {
@@ -125,7 +130,7 @@ mod simulated {
         }
 
         pub(crate) async fn next(&mut self) -> &'static str {
-            // It always comes.
+            // The simulated signal handler cannot fail.
             let _ = tokio::signal::ctrl_c().await;
             "interrupt"
         }
@@ -139,7 +144,8 @@ mod simulated {
     }
 }
 
-/// What a member does for the others and for its next start before it goes.
+/// Transfers leadership if this member is the leader, then writes a checkpoint to speed up the next
+/// start.
 pub(crate) async fn prepare_to_stop(event_loop: &EventLoop) {
     let state = event_loop.state();
     let status = state.status();

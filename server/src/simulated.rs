@@ -1,4 +1,4 @@
-//! A member under madsim: how the simulator starts it, what it decides for it, and what it sees of it.
+//! The API through which the simulator starts, controls and observes a member under madsim.
 
 pub use crate::director::{Director, EXITED, direct};
 pub use crate::run::{StartError, Tuning, run};

@@ -1,59 +1,59 @@
-//! Why a member cannot start.
+//! Errors that prevent a member from starting.
 
 use std::path::PathBuf;
 
 use crate::auth::AuthOptionsError;
 use crate::bootstrap::BootstrapError;
 
-/// Why a member cannot start.
+/// The reason why a member failed to start, or stopped after starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// An address cannot be had.
+    /// A listen address cannot be bound.
     #[error("listen {url}: {source}")]
     Listen {
-        /// The URL.
+        /// The listen URL.
         url: String,
-        /// The system's words.
+        /// The error from the operating system.
         source: std::io::Error,
     },
-    /// A listener of a kind that is not there yet.
+    /// This kind of listener is not supported, such as TLS under madsim.
     #[error("quorate: listening on {0} is not supported")]
     NotOffered(String),
-    /// Clients cannot be recognised as it is asked for.
+    /// The client TLS configuration is invalid or cannot be loaded.
     #[cfg(not(madsim))]
     #[error("{0}")]
     ClientSecurity(quorate_net::tls::TlsError),
-    /// Peers cannot be recognised as it is asked for.
+    /// The peer TLS configuration is invalid or cannot be loaded.
     #[cfg(not(madsim))]
     #[error("{0}")]
     PeerSecurity(quorate_net::tls::TlsError),
     /// The data directory cannot be used.
     #[error("data directory {path}: {error}")]
     DataDirectory {
-        /// The directory.
+        /// The path of the data directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         error: String,
     },
-    /// Memory cannot be kept from being swapped out.
+    /// Memory cannot be locked for `--memory-mlock`.
     #[error("{0}")]
     Memory(String),
-    /// Traces cannot be sent.
+    /// Distributed tracing cannot be set up.
     #[error("{0}")]
     Tracing(String),
-    /// The tokens that were asked for cannot be made.
+    /// The `--auth-token` options are invalid.
     #[error("--auth-token: {0}")]
     AuthToken(#[from] AuthOptionsError),
-    /// The disk holds no member that could start.
+    /// The member cannot be recovered from disk or bootstrapped.
     #[error(transparent)]
     Bootstrap(Box<BootstrapError>),
-    /// What the disk holds differs from what the other members have.
+    /// The initial corruption check found that the local data differs from that of the peers.
     #[error("{0}")]
     Inconsistent(String),
-    /// The member cannot go on, though it had started.
+    /// The member started, but then stopped with a fatal error.
     #[error("{0}")]
     Stopped(String),
-    /// The system gives no more threads or event queues.
+    /// The operating system failed to create a thread or an event queue.
     #[error("cannot create a thread or an event queue: {0}")]
     System(#[from] std::io::Error),
 }

@@ -1,19 +1,19 @@
-//! The binary as scripts call it: exit codes, and what goes to which stream.
+//! Command-line tests of the `quorate` binary: exit codes, stdout and stderr.
 
 use std::process::{Command, Output, Stdio};
 
-/// Runs the binary without any variable but those given.
+/// Runs the binary with `variables` as its entire environment.
 fn quorate(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(arguments)
         .env_clear()
         .envs(variables.iter().copied())
         .output()
-        .expect("the binary runs")
+        .unwrap()
 }
 
 fn text(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("only text is printed")
+    std::str::from_utf8(bytes).unwrap()
 }
 
 #[test]
@@ -40,11 +40,11 @@ fn help_and_version_print_to_stdout_and_exit_with_0() {
 
 #[test]
 fn binary_named_etcd_prints_the_etcd_version_first() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().unwrap();
     let etcd = directory.path().join("etcd");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &etcd).expect("a link");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &etcd).unwrap();
     let output = Command::new(etcd).arg("--version").output();
-    let output = output.expect("the binary runs");
+    let output = output.unwrap();
     let lines: Vec<_> = text(&output.stdout).lines().collect();
     assert_eq!(lines[0], "etcd Version: 3.7.4");
     assert!(
@@ -54,7 +54,7 @@ fn binary_named_etcd_prints_the_etcd_version_first() {
     );
 }
 
-/// As with `quorate --help | head -n 1`.
+/// A broken pipe, as in `quorate --help | head -n 1`, must not fail the command.
 #[test]
 fn closed_stdout_is_not_an_error() {
     for arguments in [&["--help"][..], &["--version"], &["gateway", "--help"]] {
@@ -63,10 +63,11 @@ fn closed_stdout_is_not_an_error() {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("the binary runs");
-        // The program takes longer to start than this.
+            .unwrap();
+        // Starting the binary takes longer than this drop, so the pipe closes before the first
+        // write.
         drop(process.stdout.take());
-        let output = process.wait_with_output().expect("it ends");
+        let output = process.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         assert_eq!(text(&output.stderr), "");
     }
@@ -80,13 +81,10 @@ fn unknown_flag_prints_usage_and_exits_with_2() {
     assert_eq!(text(&output.stdout), "");
 }
 
-/// The last log line, which is JSON.
+/// Parses the last line of stderr as a JSON log record.
 fn last_log_line(output: &Output) -> serde_json::Value {
-    let line = text(&output.stderr)
-        .lines()
-        .last()
-        .expect("something is logged");
-    serde_json::from_str(line).expect("log lines are JSON")
+    let line = text(&output.stderr).lines().last().unwrap();
+    serde_json::from_str(line).unwrap()
 }
 
 #[test]
@@ -120,7 +118,7 @@ fn unopenable_log_output_fails_startup_and_is_reported_on_stderr() {
         assert_eq!(output.status.code(), Some(1));
         let line = last_log_line(&output);
         assert_eq!(line["msg"], "failed to verify flags");
-        let error = line["error"].as_str().expect("it is a text");
+        let error = line["error"].as_str().unwrap();
         assert!(
             error.starts_with("open sink \"/dev/null/log\": open /dev/null/log: "),
             "{error}"

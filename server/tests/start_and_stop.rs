@@ -1,4 +1,5 @@
-//! One member from its start to its end: the log lines that tools wait for, and exact answers over real sockets.
+//! Startup and shutdown tests of a single member: the log lines that tools wait for, and exact HTTP
+//! responses.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -10,7 +11,7 @@ mod ports;
 
 use ports::free_port;
 
-/// A member alone in a directory of its own.
+/// A running single-member cluster with its own temporary directory.
 struct RunningMember {
     process: Child,
     log: BufReader<ChildStderr>,
@@ -27,7 +28,7 @@ impl RunningMember {
     }
 
     fn start_with(flags: &[&str]) -> Self {
-        let directory = tempfile::tempdir().expect("there is room");
+        let directory = tempfile::tempdir().unwrap();
         let (client, http, metrics, peer) = (free_port(), free_port(), free_port(), free_port());
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let mut process = Command::new(env!("CARGO_BIN_EXE_quorate"))
@@ -55,8 +56,8 @@ impl RunningMember {
             .env_clear()
             .stderr(Stdio::piped())
             .spawn()
-            .expect("the binary runs");
-        let log = BufReader::new(process.stderr.take().expect("it is piped"));
+            .unwrap();
+        let log = BufReader::new(process.stderr.take().unwrap());
         let mut running = Self {
             process,
             log,
@@ -70,54 +71,53 @@ impl RunningMember {
         running
     }
 
-    /// Reads the log until a line with this message.
+    /// Reads the member's log until a line has `message` in its `msg` field.
     fn wait_for(&mut self, message: &str) {
         while self.lines.last().is_none_or(|line| line["msg"] != message) {
             let mut line = String::new();
-            let read = self.log.read_line(&mut line).expect("the log can be read");
+            let read = self.log.read_line(&mut line).unwrap();
             assert_ne!(
                 read, 0,
                 "the log ended before {message:?}: {:#?}",
                 self.lines
             );
-            self.lines
-                .push(serde_json::from_str(&line).expect("log lines are JSON"));
+            self.lines.push(serde_json::from_str(&line).unwrap());
         }
     }
 
     fn signal(&self, name: &str) {
         let id = self.process.id().to_string();
         let sent = Command::new("kill").args([name, &id]).status();
-        assert!(sent.expect("there is kill").success());
+        assert!(sent.unwrap().success());
     }
 
-    /// Asks the member to end, and waits until it has.
+    /// Sends SIGTERM, waits for the member to exit and returns its exit code.
     fn stop(&mut self) -> Option<i32> {
         self.signal("-TERM");
         self.wait_for("closed etcd server");
-        self.process.wait().expect("it is our child").code()
+        self.process.wait().unwrap().code()
     }
 }
 
 impl Drop for RunningMember {
     fn drop(&mut self) {
-        // It has ended already unless the test failed.
+        // The process has already exited unless the test failed.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// The whole answer but for the date.
+/// Sends a GET request and returns the response without its `date` and `connection` headers.
 fn get(port: u16, path: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the member listens");
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     )
-    .expect("it takes a request");
+    .unwrap();
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let head = head
         .lines()
         .filter(|line| !line.starts_with("date: ") && !line.starts_with("connection: "));
@@ -125,11 +125,7 @@ fn get(port: u16, path: &str) -> String {
 }
 
 fn body(port: u16, path: &str) -> String {
-    get(port, path)
-        .split_once("\n\n")
-        .expect("a head and a body")
-        .1
-        .to_owned()
+    get(port, path).split_once("\n\n").unwrap().1.to_owned()
 }
 
 #[test]
@@ -162,7 +158,7 @@ fn http_endpoints_are_served_on_their_configured_ports() {
     assert_eq!(
         body(member.client_port, "/health"),
         "404 page not found\n",
-        "gRPC alone, since HTTP has a port"
+        "the client port serves only gRPC when HTTP has its own port"
     );
 
     let metrics = body(member.metrics_port, "/metrics");
@@ -213,21 +209,20 @@ fn single_member_becomes_leader_without_waiting_for_a_tick() {
     assert!(elapsed < Duration::from_secs(9), "{elapsed:?}");
 }
 
-/// GNU `timeout` sends a signal to the process and one to its group.
+/// GNU `timeout` signals both the process and its process group, so a member can receive two
+/// signals.
 #[test]
 fn second_signal_does_not_interrupt_graceful_shutdown() {
     let mut member = RunningMember::start();
-    // Both are there when it goes on: one begins the end, the other comes in the midst of it.
+    // SIGTERM and SIGINT are both pending when the process resumes. One starts the shutdown, and
+    // the other arrives during it.
     for name in ["-STOP", "-TERM", "-INT", "-CONT"] {
         member.signal(name);
     }
     member.wait_for("received signal; shutting down");
     member.signal("-TERM");
     member.wait_for("closed etcd server");
-    assert_eq!(
-        member.process.wait().expect("it is our child").code(),
-        Some(0)
-    );
+    assert_eq!(member.process.wait().unwrap().code(), Some(0));
     let checkpoint = member.directory.path().join("data/member/snap/db");
-    assert!(checkpoint.exists(), "no checkpoint before the end");
+    assert!(checkpoint.exists(), "no checkpoint was written on shutdown");
 }

@@ -80,7 +80,7 @@ async fn increment(client: &Client, lease: i64, fenced: bool) -> Result<bool, Er
         failure: Vec::new(),
     };
     let written = client.txn(write).await?.succeeded;
-    // This fails harmlessly if the lease has already expired.
+    // The revoke fails harmlessly if the lease has already expired.
     let _ = client.revoke(lease).await;
     Ok(written)
 }

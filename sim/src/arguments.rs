@@ -1,4 +1,4 @@
-//! Arguments that several commands take.
+//! Command-line arguments and parsers shared by several subcommands.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,9 +7,10 @@ use quorate_sim::scenario::{self, Scenario, ScenarioError};
 
 use crate::case_source::CaseSource;
 
-/// Seeds of a run without scenarios, if nothing is said.
+/// The default seeds when no scenario is given.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
-/// Seeds of each scenario, if nothing is said; what it expects of all its seeds is expected of as many.
+/// The default seeds for each scenario. A scenario's coverage expectations are enforced only if at
+/// least this many seeds run.
 pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 
 /// Which seeds of what, and how.
@@ -48,7 +49,7 @@ pub(crate) struct RunArguments {
 }
 
 impl RunArguments {
-    /// The seeds of each subject.
+    /// Returns the seeds to run for each case source.
     pub(crate) fn range(&self) -> Range<u64> {
         let default = match self.scenarios.is_empty() {
             true => DEFAULT_SEEDS,
@@ -58,7 +59,8 @@ impl RunArguments {
         single.or_else(|| self.seeds.clone()).unwrap_or(default)
     }
 
-    /// What is run: the scenarios, or nothing but the seeds.
+    /// Returns the scenarios named on the command line, or else the random or standard
+    /// configuration.
     pub(crate) fn sources(&self) -> Result<Vec<CaseSource>, ScenarioError> {
         if self.scenarios.is_empty() {
             return Ok(vec![match self.standard {
@@ -71,13 +73,13 @@ impl RunArguments {
     }
 }
 
-/// The scenarios of these paths.
+/// Loads all scenarios at `paths`.
 pub(crate) fn find_all(paths: &[String]) -> Result<Vec<Scenario>, ScenarioError> {
     let found = paths.iter().map(|path| scenario::find(path));
     Ok(found.collect::<Result<Vec<_>, _>>()?.concat())
 }
 
-/// How many runs fit this machine at a time.
+/// Returns the number of available CPUs.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -113,7 +115,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(u64::from(number) * scale))
 }
 
-/// The subject that a command line names: a scenario, or nothing but the seed.
+/// Loads the single scenario at `path`. Without a path, returns the random configuration.
 pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> {
     let Some(path) = path else {
         return Ok(CaseSource::Random);

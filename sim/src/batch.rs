@@ -1,4 +1,5 @@
-//! Running many seeds of many scenarios, on as many threads as asked for. A run itself has no threads.
+//! Runs a range of seeds for several scenarios on a thread pool, with a watchdog for hung runs.
+//! Each run is single-threaded.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,25 +14,26 @@ use quorate_sim::run::{Failure, SeedReport};
 
 use crate::case_source::CaseSource;
 
-/// No run computes for so long, on any machine: one that does never ends.
+/// The CPU time after which a run is reported as hung. No finite run takes this long on any
+/// machine.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
-/// How often that is looked at.
+/// How often the watchdog checks for hung runs.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What each thread runs, and for how long.
+/// The current run of each worker thread: the index of its case source, its seed and its timer.
 type Running = Mutex<Vec<Option<(usize, u64, CpuTimer)>>>;
 
-/// Work of a thread. It lasts as long as the thread has had a core for it, where the system tells: what else the machine does
-/// must decide nothing.
+/// Measures the CPU time of a thread, so that other load on the machine cannot make a run appear
+/// hung. Falls back to wall-clock time if `/proc` is unavailable.
 struct CpuTimer {
-    /// The thread's folder in `/proc`.
+    /// The thread's directory in `/proc`.
     thread: Option<PathBuf>,
     cpu_time_at_start: Duration,
     started_at: Instant,
 }
 
 impl CpuTimer {
-    /// The present thread begins.
+    /// Starts measuring the current thread.
     fn start() -> Self {
         let thread = std::fs::read_link("/proc/thread-self").ok();
         let thread = thread.map(|thread| Path::new("/proc").join(thread));
@@ -43,7 +45,7 @@ impl CpuTimer {
         }
     }
 
-    /// For how long it has had a core, where the system tells.
+    /// Returns the CPU time used since the start, or `None` if `/proc` is unavailable.
     fn cpu_time(&self) -> Option<Duration> {
         let now = cpu_time(self.thread.as_deref()?)?;
         Some(now.saturating_sub(self.cpu_time_at_start))
@@ -54,39 +56,39 @@ impl CpuTimer {
     }
 }
 
-/// What is to be run.
+/// A set of runs: a range of seeds for each case source.
 pub(crate) struct Batch<'a> {
     pub(crate) sources: &'a [CaseSource],
-    /// The seeds of each of them.
+    /// The seeds to run for each case source.
     pub(crate) seeds: Range<u64>,
-    /// Whether a scenario that names a seed is run with that one alone.
+    /// Whether a scenario with a `seed` key runs only that seed instead of `seeds`.
     pub(crate) uses_pinned_seeds: bool,
-    /// How many run at the same time.
+    /// The number of worker threads.
     pub(crate) jobs: usize,
-    /// No run begins later.
+    /// The wall-clock time after which no new run starts.
     pub(crate) time_limit: Option<Duration>,
-    /// Whether no run begins after one has failed.
+    /// Whether to stop after the first failure.
     pub(crate) fail_fast: bool,
 }
 
-/// A run that is over.
+/// The report and timing of a finished run.
 pub(crate) struct FinishedRun {
-    /// The place of its subject.
+    /// The index into `Batch::sources`.
     pub(crate) source: usize,
     pub(crate) report: SeedReport,
     pub(crate) wall: Duration,
-    /// For how long it had a core, where the system tells.
+    /// The CPU time of the run, or `None` if `/proc` is unavailable.
     pub(crate) cpu_time: Option<Duration>,
 }
 
 impl Batch<'_> {
-    /// How many runs there are.
+    /// Returns the total number of runs.
     pub(crate) fn len(&self) -> usize {
         let sources = 0..self.sources.len();
         sources.map(|source| self.count(source)).sum()
     }
 
-    /// The seeds of the subject with this place.
+    /// Returns the seeds to run for the case source at index `source`.
     pub(crate) fn seeds_of(&self, source: usize) -> Range<u64> {
         let scenario = self.sources[source].scenario();
         let pinned = scenario.and_then(|scenario| scenario.seed);
@@ -101,7 +103,7 @@ impl Batch<'_> {
         (seeds.end - seeds.start) as usize
     }
 
-    /// Runs all, subject by subject. What is over is taken in the order in which it ends.
+    /// Runs all seeds, one case source after another. Calls `on_result` in order of completion.
     pub(crate) fn run(&self, mut on_result: impl FnMut(FinishedRun)) {
         let start = Instant::now();
         let next = AtomicUsize::new(0);
@@ -149,7 +151,8 @@ impl Batch<'_> {
         });
     }
 
-    /// Ends the program if a run does not end: no thread can be stopped that goes round and round.
+    /// Reports a run that has exceeded `HANG_TIMEOUT` and exits the process, because a spinning
+    /// thread cannot be canceled.
     fn exit_if_hung(&self, running: &Running) {
         let hung = lock(running)
             .iter()
@@ -174,7 +177,7 @@ impl Batch<'_> {
         std::process::exit(1);
     }
 
-    /// The subject and the seed of a run.
+    /// Returns the case source index and the seed of the run at position `number` in the batch.
     fn locate(&self, number: usize) -> (usize, u64) {
         let (mut source, mut offset) = (0, number);
         while offset >= self.count(source) {
@@ -200,7 +203,7 @@ fn lock(running: &Running) -> std::sync::MutexGuard<'_, Vec<Option<(usize, u64, 
     running.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// For how long a thread has had a core in all.
+/// Returns the total CPU time of the thread whose `/proc` directory is `thread`.
 fn cpu_time(thread: &Path) -> Option<Duration> {
     let text = std::fs::read_to_string(thread.join("schedstat")).ok()?;
     let nanos = text.split_whitespace().next()?.parse().ok()?;
@@ -217,15 +220,15 @@ mod tests {
         let (end, ends) = channel::<()>();
         let waiting = std::thread::spawn(move || {
             let timer = CpuTimer::start();
-            ready.send(()).expect("somebody listens");
-            ends.recv().expect("somebody says so");
+            ready.send(()).unwrap();
+            ends.recv().unwrap();
             (timer.cpu_time(), timer.started_at.elapsed())
         });
-        begins.recv().expect("it begins");
+        begins.recv().unwrap();
         let timer = CpuTimer::start();
         while timer.elapsed() < Duration::from_millis(50) {}
-        end.send(()).expect("somebody waits");
-        let (used, waited) = waiting.join().expect("it does not panic");
+        end.send(()).unwrap();
+        let (used, waited) = waiting.join().unwrap();
         assert!(
             used.is_none_or(|used| used < waited / 2),
             "{used:?} of {waited:?}"

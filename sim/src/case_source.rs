@@ -1,22 +1,23 @@
-//! What a seed is a seed of.
+//! Selects how a seed becomes a test case (random, standard or scenario), and formats the commands
+//! that reproduce a run.
 
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{SeedReport, run_at_most};
 use quorate_sim::scenario::{ResolvedScenario, Scenario};
 
-/// What is run.
+/// The generator that turns a seed into a test case.
 #[derive(Clone, Debug)]
 pub(crate) enum CaseSource {
-    /// Everything is drawn from the seed.
+    /// The seed determines the cluster, workload and faults.
     Random,
-    /// Three members with etcd's timers and twenty operations a second, with faults: what speed is measured with.
+    /// The configuration for benchmarking the simulator: three members, etcd's default timeouts, 20
+    /// operations per second, and random faults.
     Standard,
-    /// A file.
+    /// A scenario file, whose open details the seed fills in.
     Scenario(Box<Scenario>),
 }
 
 impl CaseSource {
-    /// The scenario, if it is one.
     pub(crate) fn scenario(&self) -> Option<&Scenario> {
         match self {
             Self::Scenario(scenario) => Some(scenario),
@@ -24,12 +25,12 @@ impl CaseSource {
         }
     }
 
-    /// Why it cannot be run here, if it cannot.
+    /// Returns the reason why the core simulator must skip this scenario, if any.
     pub(crate) fn skipped(&self) -> Option<&str> {
         self.scenario()?.skipped_in_simulation.as_deref()
     }
 
-    /// Its name.
+    /// Returns the scenario's name, `random` or `standard`.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Random => "random",
@@ -38,7 +39,8 @@ impl CaseSource {
         }
     }
 
-    /// What a command line needs to mean it, with a blank before it.
+    /// Returns the command-line argument that selects this source, with a leading space. Empty for
+    /// random runs.
     pub(crate) fn argument(&self) -> String {
         match self {
             Self::Random => String::new(),
@@ -47,7 +49,7 @@ impl CaseSource {
         }
     }
 
-    /// What a seed makes of it.
+    /// Returns the options that `seed` generates, and the scenario's faults that the seed omits.
     pub(crate) fn concrete(&self, seed: u64) -> ResolvedScenario {
         let with_options = |options| ResolvedScenario {
             options,
@@ -60,7 +62,7 @@ impl CaseSource {
         }
     }
 
-    /// The run of a seed of it.
+    /// Returns the test case for `seed`.
     pub(crate) fn case(&self, seed: u64) -> Case {
         match self {
             Self::Scenario(scenario) => scenario.case(seed),
@@ -68,12 +70,12 @@ impl CaseSource {
         }
     }
 
-    /// Runs a seed of it.
+    /// Runs `seed` to completion. With `verbose`, prints the trace.
     pub(crate) fn run(&self, seed: u64, verbose: bool) -> SeedReport {
         run_at_most(self.case(seed), verbose, u64::MAX)
     }
 
-    /// A seed of it in words, such as "seed 3" or "seed 3 of scenario heavy-loss".
+    /// Returns a description such as "seed 3" or "seed 3 of scenario heavy-loss".
     pub(crate) fn describe(&self, seed: u64) -> String {
         match self {
             Self::Random => format!("seed {seed}"),
@@ -82,17 +84,17 @@ impl CaseSource {
         }
     }
 
-    /// The command that shows a seed again.
+    /// Returns the shell command that reproduces `seed`.
     pub(crate) fn repro(&self, seed: u64) -> String {
         self.command(&format!("repro {seed}"))
     }
 
-    /// The same, for a seed of a scenario file.
+    /// Returns the shell command that reproduces `seed` of the scenario in `file`.
     pub(crate) fn repro_file(seed: u64, file: &str) -> String {
         cargo_run(&format!("repro {seed} {}", quoted(file)))
     }
 
-    /// The shell command that runs a subcommand on it.
+    /// Returns the shell command that runs `subcommand` with this source.
     pub(crate) fn command(&self, subcommand: &str) -> String {
         match self {
             Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", quoted(&it.file))),
@@ -101,7 +103,8 @@ impl CaseSource {
     }
 }
 
-/// The shell command that runs the simulator with the same features and the same injected bug.
+/// Returns the shell command that runs the simulator with `arguments`, keeping the current features
+/// and injected bug.
 pub(crate) fn cargo_run(arguments: &str) -> String {
     #[cfg(feature = "museum")]
     let (features, bug) = (" --features museum", quorate_sim::museum::argument());
@@ -110,7 +113,7 @@ pub(crate) fn cargo_run(arguments: &str) -> String {
     format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug}")
 }
 
-/// Quotes a path for a POSIX shell, if it needs that.
+/// Quotes a path for a POSIX shell, if necessary.
 fn quoted(path: &str) -> String {
     let is_plain =
         |character: char| character.is_alphanumeric() || "_-.,:=+/@%".contains(character);

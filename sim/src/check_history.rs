@@ -1,6 +1,8 @@
-//! `quorate-sim judge`: a history from a file, judged without a cluster.
+//! Checks a client history from a file for linearizability (`quorate-sim judge`). No cluster is
+//! simulated.
 //!
-//! Exit codes: 0 linearizable, 1 not, 2 when the file cannot be read or the search is too long.
+//! The exit code is 0 if the history is linearizable, 1 if it is not, and 2 if the file is invalid
+//! or the search limit is reached.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -10,7 +12,7 @@ use std::time::Instant;
 
 use quorate_sim::history::{CheckStats, HistoryError, read_lines};
 
-/// Judges a file; `-` is the standard input.
+/// Checks the history in `file` and prints the verdict. The path `-` means stdin.
 pub(crate) fn check_history(file: &Path) -> ExitCode {
     let input: Box<dyn BufRead> = if file == Path::new("-") {
         Box::new(BufReader::new(std::io::stdin()))

@@ -1,35 +1,39 @@
-//! A machine's two clocks.
+//! Simulated monotonic and wall clocks, with drift, suspension and jumps.
 //!
-//! The monotonic one began somewhere, runs a little fast or slow, may change its rate, and may stand still while the
-//! machine is suspended; it never goes back. The wall clock is what it was set to: it jumps, both ways, and
-//! nothing that is replicated or promised may depend on it.
+//! The monotonic clock starts at a random value and runs slightly fast or slow. Its rate can
+//! change, and it stops while the machine is suspended, but it never goes backward. The wall clock
+//! can jump in either direction, so no replicated state or guarantee may depend on it.
+//!
+//! "True time" is the simulator's global virtual time, passed in as `now_ns`.
 
 use quorate_core::types::Time;
 
 use crate::random::{Purpose, Stream};
 
-/// The wall clock of an honest machine when a run begins.
+/// The reading of an accurate wall clock at the start of a run.
 const START_UNIX_MS: u64 = 1_700_000_000_000;
-/// A wall clock is off by at most this much when a run begins.
+/// The maximum error of a wall clock at the start of a run.
 const WALL_OFFSET_MS_MAX: u64 = 600_000;
 
-/// One machine's clocks.
+/// The monotonic clock and the wall clock of one machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// The monotonic clock showed `local_ns` at the true time `true_ns`, and has run at `rate` since.
+    /// The reference point: the monotonic clock read `local_ns` at simulation time `true_ns`, and
+    /// has run at `rate` since then.
     true_ns: u64,
     local_ns: u64,
-    /// Local nanoseconds in a million of true ones.
+    /// Nanoseconds that the monotonic clock advances per million nanoseconds of simulation time.
     rate: u64,
     is_frozen: bool,
-    /// What the wall clock shows is this much after (or before) an honest one.
+    /// The wall clock's current error. A positive value means that the clock is ahead.
     wall_offset_ms: i64,
-    /// That, when the run began.
+    /// The value of `wall_offset_ms` at the start of the run.
     initial_wall_offset_ms: i64,
 }
 
 impl Clock {
-    /// The clocks of `node`, whose rate is off by at most `rate_ppm_max`.
+    /// Creates random clocks for machine `node`, with a drift of at most `rate_ppm_max` parts per
+    /// million.
     pub fn sample(seed: u64, node: u64, rate_ppm_max: u64) -> Self {
         let mut stream = Stream::new(seed, Purpose::Clock, node);
         let local_ns = stream.below(1 << 50);
@@ -46,13 +50,13 @@ impl Clock {
         }
     }
 
-    /// What the monotonic one shows.
+    /// Returns the monotonic clock's reading at simulation time `now_ns`.
     pub fn read(&self, now_ns: u64) -> Time {
         if self.is_frozen {
             return Time(self.local_ns);
         }
         let elapsed_ns = now_ns - self.true_ns;
-        // Whole runs fit into 64 bits; the wide multiplication is for those that do not.
+        // The product fits in 64 bits in typical runs. Use 128-bit arithmetic only on overflow.
         let local_ns = match elapsed_ns.checked_mul(self.rate) {
             Some(scaled) => scaled / 1_000_000,
             None => (u128::from(elapsed_ns) * u128::from(self.rate) / 1_000_000) as u64,
@@ -60,7 +64,8 @@ impl Clock {
         Time(self.local_ns + local_ns)
     }
 
-    /// The first moment at which it shows `time` or later, as things stand; `None` if that never comes.
+    /// Returns the earliest simulation time at which the monotonic clock reaches `time` at its
+    /// current rate, or `None` if it never does.
     pub fn when(&self, time: Time) -> Option<u64> {
         if time == Time::NEVER || self.is_frozen {
             return None;
@@ -76,25 +81,28 @@ impl Clock {
         Some(self.true_ns + elapsed_ns)
     }
 
-    /// The rate by which it runs from now on.
+    /// Sets the monotonic clock's rate from `now_ns` on. A rate of 1,000,000 means no drift.
     pub fn set_rate(&mut self, now_ns: u64, rate: u64) {
-        assert!(rate > 0, "a clock that stands still is frozen");
+        assert!(
+            rate > 0,
+            "the rate must be positive; use `freeze` to stop a clock"
+        );
         self.rebase(now_ns);
         self.rate = rate;
     }
 
-    /// Local nanoseconds in a million of true ones.
+    /// Returns the monotonic clock's rate. A rate of 1,000,000 means no drift.
     pub fn rate(&self) -> u64 {
         self.rate
     }
 
-    /// The monotonic clock stands still, as on a machine that is suspended.
+    /// Stops the monotonic clock, as when the machine is suspended.
     pub fn freeze(&mut self, now_ns: u64) {
         self.rebase(now_ns);
         self.is_frozen = true;
     }
 
-    /// It goes on where it stood.
+    /// Restarts a frozen monotonic clock from the reading at which it stopped.
     pub fn thaw(&mut self, now_ns: u64) {
         if self.is_frozen {
             self.true_ns = now_ns;
@@ -102,17 +110,18 @@ impl Clock {
         }
     }
 
-    /// The wall clock is set forward, or back.
+    /// Moves the wall clock forward, or backward if `by_ms` is negative.
     pub fn jump_wall(&mut self, by_ms: i64) {
         self.wall_offset_ms += by_ms;
     }
 
-    /// The wall clock begins where it began, as on a machine in which nothing keeps it.
+    /// Resets the wall clock to its reading at the start of the run, like a reboot of a machine
+    /// without a battery-backed clock.
     pub fn reset_wall(&mut self, now_ns: u64) {
         self.wall_offset_ms = self.initial_wall_offset_ms - (now_ns / 1_000_000) as i64;
     }
 
-    /// What the wall clock shows, in milliseconds since 1970.
+    /// Returns the wall clock's reading, in milliseconds since the Unix epoch.
     pub fn unix_ms(&self, now_ns: u64) -> u64 {
         (START_UNIX_MS + now_ns / 1_000_000).saturating_add_signed(self.wall_offset_ms)
     }

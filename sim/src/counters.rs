@@ -3,7 +3,7 @@
 
 use quorate_sim::cause::fault_label;
 
-/// Counters whose name does not explain itself.
+/// Labels for the counters whose names are not self-explanatory, as `(name, label)`.
 #[rustfmt::skip]
 const LABELS: &[(&str, &str)] = &[
     ("alarm ended by the operator", "NOSPACE alarm cleared by the operator"),
@@ -104,7 +104,7 @@ const LABELS: &[(&str, &str)] = &[
     ("write misdirected", "disk write misdirected"),
 ];
 
-/// The label of a counter or of a kind of fault.
+/// Returns the display label of a counter or a kind of fault.
 pub(crate) fn label(counter: &str) -> &str {
     let row = LABELS.iter().find(|(name, _)| *name == counter);
     row.map_or_else(|| fault_label(counter), |(_, label)| *label)

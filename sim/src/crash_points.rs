@@ -1,13 +1,15 @@
-//! One script of operations, run once for every moment at which the power could go.
+//! Crash-point enumeration: replays one workload and cuts power at each disk operation in turn.
 //!
-//! A disk's operation is a write, a sync, a truncation or a change of names. The script is always the same up to the point
-//! (it is drawn from one seed and has no faults), so that the n-th operation of a disk is the same one in all runs, and
-//! all of them are tried: each run has the power go in the middle of the next one, until a run ends before its point comes.
-//! What was not synced survives differently at each point. Every run then goes on to its end, as any other: everything
-//! must recover, be served, and be equal everywhere, and a power loss of all machines follows.
+//! A disk operation is a write, a sync, a truncation or a directory change. The workload comes from
+//! a fixed seed and has no other faults, so all runs are identical up to their crash point. Run `n`
+//! loses power during operation `n`, and a sweep ends with the first run that finishes before its
+//! crash point. A different subset of the unsynced data survives in each run.
 //!
-//! The last sweep damages copies instead: in each run, one sector each of all disks but one, after which all machines are
-//! started anew. What is damaged is refused; nothing wrong is ever served.
+//! Each run then continues as usual: all members must recover, serve requests and converge to
+//! identical data, and then survive a power loss on all machines.
+//!
+//! The last sweep injects bit rot instead. Each run corrupts one sector on all disks but one and
+//! restarts all machines. Members must reject corrupted data and never serve it.
 
 use std::fmt;
 
@@ -20,19 +22,19 @@ use crate::record::{Record, record};
 use crate::run::{Failure, run_options};
 
 const SECOND: u64 = 1_000_000_000;
-/// The seed of the script.
+/// The seed that generates the workload.
 const SEED: u64 = 7;
-/// Operations that the script must have at least.
+/// The minimum number of client operations that the workload must contain.
 pub const OPERATIONS: u64 = 200;
-/// A script does not have more disk operations than this.
+/// An upper bound on the number of disk operations in the workload.
 const POINTS_MAX: u64 = 20_000;
-/// Runs of the sweep that damages copies.
+/// The number of runs in the bit rot sweep.
 const BIT_ROT_RUNS: u64 = 400;
 
-/// A set of runs.
+/// A series of runs that inject the same fault, each at a different point.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
-    /// What it tries.
+    /// A description of the injected fault, for reports.
     pub name: &'static str,
     members: u64,
     fault: SweepFault,
@@ -40,15 +42,15 @@ pub struct Sweep {
 
 #[derive(Clone, Copy, Debug)]
 enum SweepFault {
-    /// The power of one machine.
+    /// Cuts power on one machine.
     PowerLossOne { member: u64 },
-    /// That of all, when the point of the first comes.
+    /// Cuts power on all machines when member 1 reaches the crash point.
     PowerLossAll,
-    /// None; sectors are damaged.
+    /// Corrupts sectors instead of cutting power at a crash point.
     BitRot,
 }
 
-/// All sweeps.
+/// The sweeps that `cargo sim crash-points` runs.
 pub const SWEEPS: [Sweep; 6] = [
     Sweep::new(
         "power loss, single-member cluster",
@@ -74,18 +76,18 @@ pub const SWEEPS: [Sweep; 6] = [
     Sweep::new("bit rot on 2 of 3 members", 3, SweepFault::BitRot),
 ];
 
-/// What a sweep came to.
+/// The result of a sweep.
 #[derive(Clone, Debug)]
 pub struct SweepResult {
-    /// Which it was.
+    /// The sweep that was run.
     pub sweep: Sweep,
-    /// Runs made.
+    /// The number of runs.
     pub runs: u64,
-    /// Points that were reached: runs in which the power went, or something was damaged.
+    /// The number of runs in which the fault took effect: power was cut or a sector was corrupted.
     pub reached: u64,
-    /// Client operations of the run that nothing cut.
+    /// The largest number of client operations in any run.
     pub operations: u64,
-    /// What went wrong, by point.
+    /// The failed runs, each with its crash point.
     pub failures: Vec<(u64, Failure)>,
 }
 
@@ -98,17 +100,17 @@ impl Sweep {
         }
     }
 
-    /// Makes every n-th of its runs, so many at a time.
+    /// Runs the sweep on `jobs` threads, testing one in `every` crash points.
     pub fn run(self, every: u64, jobs: u64) -> SweepResult {
         let parts = std::thread::scope(|scope| {
             let part = |job| scope.spawn(move || self.run_part(every * job, every * jobs));
             let parts: Vec<_> = (0..jobs).map(part).collect();
             let done = parts.into_iter().map(|part| part.join());
-            done.map(|part| part.expect("a panic is a failure of its run"))
+            done.map(|part| part.expect("each run catches its own panics"))
                 .collect::<Vec<_>>()
         });
         let mut parts = parts.into_iter();
-        let mut result = parts.next().expect("a job at least");
+        let mut result = parts.next().expect("there is at least one job");
         for part in parts {
             result.runs += part.runs;
             result.reached += part.reached;
@@ -141,7 +143,7 @@ impl Sweep {
             if let Some(failure) = report.failure {
                 result.failures.push((point, failure));
             } else if !was_reached && !matches!(self.fault, SweepFault::BitRot) {
-                break; // The script has ended before: there are no more points.
+                break; // The run ended before its crash point, so none are left.
             }
         }
         result
@@ -182,7 +184,7 @@ fn crash_point(member: u64, operation: u64, takes_all: bool) -> CrashPoint {
     }
 }
 
-/// Something of everything that is written, forty operations a second.
+/// Returns a workload of about 40 operations per second that covers each kind of write.
 fn workload() -> Load {
     let group = |work| Group {
         clients: 2,
@@ -201,7 +203,8 @@ fn workload() -> Load {
     ])
 }
 
-/// Two members have a sector changed, somewhere, some time; then all of them are started anew.
+/// Returns a fault plan that corrupts one sector on two members and then restarts all machines.
+/// `point` determines the members, the files and the time.
 fn bit_rot_plan(point: u64) -> Vec<Fault> {
     let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
@@ -224,14 +227,15 @@ fn bit_rot_plan(point: u64) -> Vec<Fault> {
         Target::Any,
         at_ns + SECOND / 50,
     );
-    // The number of a fault keys what it draws: a run of its own needs numbers of its own.
+    // A fault's index in the plan selects its random stream. Rotate the plan so that different runs
+    // make different random choices.
     let mut plan = vec![rot(0), rot(1), restart];
     plan.rotate_left((point % 3) as usize);
     plan
 }
 
 impl SweepResult {
-    /// The headline of the first failure, if there is one. It reruns that crash point.
+    /// Returns the headline of the first failure, if any, by rerunning that crash point.
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
         let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));

@@ -1,16 +1,18 @@
-//! The decisions of a run: everything that was left to chance, and the same run with some of it decided otherwise.
+//! Record and replay of a run's random decisions, with optional overrides.
 //!
-//! Chance is only ever drawn from a [`Stream`](crate::random::Stream), whose draws are a function of (seed, purpose, node,
-//! counter). So a log of a run need not hold the draws: it holds which streams were drawn from and how often, and
-//! [`Log::drawn`] gives any of them back. A log with edits is another run, as exactly determined as the first: each edit
-//! is a draw that comes out otherwise. Nothing is recorded unless a run is made through [`record`], and a stream that was
-//! made outside costs no more than a comparison.
+//! All randomness comes from a [`Stream`](crate::random::Stream), whose values are a pure function
+//! of (seed, purpose, node, counter). A [`Log`] therefore stores only how many values each stream
+//! produced, and [`Log::value_of`] recomputes any of them. An *edit* overrides one value; a log
+//! with edits describes a different, equally deterministic run.
+//!
+//! Only runs started through [`record`] are recorded. In other runs the overhead is one comparison
+//! per value.
 //!
 //! ```text
 //! decisions 1
 //! seed 4711
-//! stream 4 13224969916287180189 802        purpose, node, draws
-//! edit 4 13224969916287180189 17 0         purpose, node, which draw, what it is
+//! stream 4 13224969916287180189 802        purpose, node, number of values
+//! edit 4 13224969916287180189 17 0         purpose, node, counter, new value
 //! ```
 
 use std::cell::{Cell, RefCell};
@@ -24,18 +26,19 @@ use crate::prng::{self, Purpose};
 use crate::record::{self, RandomChoice};
 
 thread_local! {
-    /// The recorder of the run that is made on this thread.
+    /// The decision recorder for the run on this thread.
     static RECORDER: RefCell<Option<Recorder>> = const { RefCell::new(None) };
-    /// What is left to chance in the run that is made on this thread.
+    /// The sources of randomness that are enabled for the run on this thread.
     static RANDOM_SOURCES: Cell<RandomSources> = const { Cell::new(RandomSources::ALL) };
 }
 
-/// What is left to chance in a run. The draws of everything else are plain: numbers from the middle, and nothing happens
-/// that is less likely than not.
+/// The set of enabled sources of randomness. A stream whose purpose is disabled returns a fixed
+/// midpoint value, so no event with a probability below 50% occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RandomSources(u32);
 
-/// What can be left to chance, by the names that scenarios use.
+/// The sources of randomness by their names in scenario files, each with the stream purposes that
+/// it covers.
 pub const SOURCES: &[(&str, &[Purpose])] = &[
     ("clients", &[Purpose::Client]),
     ("members", &[Purpose::Node, Purpose::Restart]),
@@ -54,15 +57,15 @@ pub const SOURCES: &[(&str, &[Purpose])] = &[
 ];
 
 impl RandomSources {
-    /// Everything.
+    /// All sources enabled.
     pub const ALL: Self = Self(u32::MAX);
 
-    /// Whether this is left to chance.
+    /// Returns whether streams with this purpose are random.
     pub fn has(self, purpose: Purpose) -> bool {
         self.0 >> purpose as u32 & 1 == 1
     }
 
-    /// The same, without what has this name among [`CHANCES`].
+    /// Returns a copy with the named source disabled. [`SOURCES`] lists the names.
     #[must_use]
     pub fn without(self, name: &str) -> Self {
         let named = SOURCES.iter().filter(|(known, _)| *known == name);
@@ -70,7 +73,7 @@ impl RandomSources {
         Self(purposes.fold(self.0, |left, purpose| left & !(1 << *purpose as u32)))
     }
 
-    /// The names of [`CHANCES`] that are left to chance.
+    /// Returns the names of the enabled [`SOURCES`].
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let left = SOURCES
             .iter()
@@ -79,7 +82,7 @@ impl RandomSources {
     }
 }
 
-/// Does something in which only this is left to chance.
+/// Calls `run` with only the given sources of randomness enabled on this thread.
 pub fn with_random_sources<T>(sources: RandomSources, run: impl FnOnce() -> T) -> T {
     let before = RANDOM_SOURCES.replace(sources);
     let result = run();
@@ -87,72 +90,75 @@ pub fn with_random_sources<T>(sources: RandomSources, run: impl FnOnce() -> T) -
     result
 }
 
-/// What is left to chance in the present run.
+/// Returns the sources of randomness that are enabled on this thread.
 pub(crate) fn current_random_sources() -> RandomSources {
     RANDOM_SOURCES.get()
 }
 
-/// Draws that come out otherwise without being named: those that are made during some events of the run.
+/// A request to replace every random value that is sampled during a range of trace events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resample {
-    /// The events, by their number in the trace: draws that are made after the first of them and before the last.
+    /// The range of trace event numbers. A value is replaced if the most recent event is in this
+    /// range.
     pub events: Range<u64>,
-    /// What the new draws follow from.
+    /// The seed for the replacement values.
     pub salt: u64,
 }
 
-/// One draw: the purpose of its stream, its node, and which of its draws, from 1.
+/// Identifies one random value by its stream (purpose and node) and its position in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Decision {
-    /// The [`Purpose`](crate::random::Purpose), as a number.
+    /// The stream's [`Purpose`](crate::random::Purpose), as a number.
     pub purpose: u64,
-    /// The node, client or fault.
+    /// The number of the node, client or fault that owns the stream.
     pub node: u64,
-    /// Its place among the draws of the stream, from 1.
+    /// The 1-based position of the value in its stream.
     pub counter: u64,
 }
 
-/// Draws that come out otherwise.
+/// Overrides for individual random values.
 pub type Edits = BTreeMap<Decision, u64>;
 
-/// What was left to chance in a run.
+/// A log of the random decisions in one run, sufficient to replay it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
-    /// The seed.
+    /// The run's seed.
     pub seed: u64,
-    /// How many draws were made from the stream of each (purpose, node).
+    /// The number of values sampled from each stream, keyed by (purpose, node).
     pub streams: BTreeMap<(u64, u64), u64>,
-    /// The draws that came out otherwise than the seed says.
+    /// The values that were overridden instead of being derived from the seed.
     pub edits: Edits,
 }
 
-/// A log that cannot be understood.
+/// An error from parsing a decision log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogError {
-    /// The line, from 1.
+    /// The 1-based number of the invalid line.
     pub line: usize,
 }
 
 #[derive(Debug, Default)]
 struct Recorder {
-    /// (purpose, node, draws) of each stream that was made; a stream's number is its place plus one.
+    /// The (purpose, node, number of values) of each stream. A stream's ID is its index plus one.
     streams: Vec<(u64, u64, u64)>,
     stream_ids: BTreeMap<(u64, u64), u32>,
     edits: Edits,
-    /// Edits that a draw has met.
+    /// The edits that took effect because the run sampled that value.
     applied_edits: Edits,
     resample: Option<Resample>,
-    /// The last event of the trace.
+    /// The number of the most recent trace event.
     event: u64,
 }
 
-/// Does something that draws from streams of `seed` that it makes itself, with these edits. Returns what came of it and
-/// the log of it.
+/// Calls `run` with `edits` applied, and returns its result and its decision log.
+///
+/// `run` must create its own streams, from `seed`.
 pub fn record<T>(seed: u64, edits: Edits, run: impl FnOnce() -> T) -> (T, Log) {
     record_resampled(seed, edits, None, run)
 }
 
-/// The same, with fresh draws for a part of the run; the log has them as edits.
+/// Like [`record`], but also replaces the random values in a range of events. The returned log
+/// contains the replacements as edits.
 pub fn record_resampled<T>(
     seed: u64,
     edits: Edits,
@@ -168,7 +174,7 @@ pub fn record_resampled<T>(
     let result = run();
     let recorder = RECORDER
         .replace(before)
-        .expect("the book that was put there");
+        .expect("the recorder is installed until the run returns");
     let streams = recorder
         .streams
         .iter()
@@ -183,11 +189,12 @@ pub fn record_resampled<T>(
     (result, log)
 }
 
-/// A stream is made. Its number, or 0 if the run is not recorded.
+/// Registers a new stream and returns its ID, or 0 if the run is not being recorded.
 pub(crate) fn on_stream(purpose: u64, node: u64) -> u32 {
     RECORDER.with_borrow_mut(|recorder| {
         let Some(recorder) = recorder else { return 0 };
-        let next = u32::try_from(recorder.streams.len() + 1).expect("few streams");
+        let next =
+            u32::try_from(recorder.streams.len() + 1).expect("the stream count fits in a u32");
         let number = *recorder.stream_ids.entry((purpose, node)).or_insert(next);
         if number == next {
             recorder.streams.push((purpose, node, 0));
@@ -196,7 +203,8 @@ pub(crate) fn on_stream(purpose: u64, node: u64) -> u32 {
     })
 }
 
-/// A stream with a number is drawn from: what comes out.
+/// Records a value sampled from stream `number`. Returns the value to use, which differs from
+/// `value` if an edit overrides it.
 pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
     RECORDER.with_borrow_mut(|recorder| {
         let Some(recorder) = recorder else {
@@ -231,7 +239,7 @@ pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
     })
 }
 
-/// So many events have happened in the run.
+/// Tells the recorder how many trace events have occurred so far.
 pub(crate) fn on_event(event: u64) {
     #[cfg(feature = "museum")]
     quorate_core::museum::on_event(event);
@@ -243,7 +251,7 @@ pub(crate) fn on_event(event: u64) {
 }
 
 impl Log {
-    /// What a draw came to; `None` if the run did not make it.
+    /// Returns the random value of `decision`, or `None` if the run never sampled it.
     pub fn value_of(&self, decision: Decision) -> Option<u64> {
         let Decision {
             purpose,
@@ -258,7 +266,7 @@ impl Log {
         Some(edited.unwrap_or_else(|| prng::sample_at(self.seed, purpose, node, counter)))
     }
 
-    /// Every draw of the run, stream by stream.
+    /// Returns all of the run's decisions, grouped by stream.
     pub fn decisions(&self) -> impl Iterator<Item = Decision> {
         self.streams
             .iter()
@@ -271,7 +279,7 @@ impl Log {
             })
     }
 
-    /// Makes the run again, with the edits that it had and these.
+    /// Calls `run` with this log's edits plus `more`, and returns its result and the new log.
     pub fn replay<T>(&self, more: &Edits, run: impl FnOnce() -> T) -> (T, Log) {
         let mut edits = self.edits.clone();
         edits.extend(more);
@@ -354,7 +362,7 @@ mod tests {
         for seed in 20..24 {
             let plain = run_seed(seed, false);
             let (first, log) = record(seed, Edits::new(), || run(seed));
-            assert_eq!(first.hash, plain.hash, "recording changes nothing");
+            assert_eq!(first.hash, plain.hash, "recording must not change the run");
             let text = log.to_string();
             let (again, log_again) = text
                 .parse::<Log>()
@@ -371,10 +379,13 @@ mod tests {
         let seed = 21;
         let (first, log) = record(seed, Edits::new(), || run(seed));
         let client = |decision: &Decision| decision.purpose == Purpose::Client as u64;
-        let decision = log.decisions().find(client).expect("clients draw");
+        let decision = log.decisions().find(client).unwrap();
         let value = log.value_of(decision).unwrap();
         let (same, _) = log.replay(&Edits::from([(decision, value)]), || run(seed));
-        assert_eq!(same.hash, first.hash, "what the seed says anyway");
+        assert_eq!(
+            same.hash, first.hash,
+            "an edit to the same value must not change the run"
+        );
         let edits = Edits::from([(decision, !value)]);
         let (edited, edited_log) = log.replay(&edits, || run(seed));
         assert_ne!(edited.hash, first.hash);

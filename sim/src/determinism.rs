@@ -1,4 +1,4 @@
-//! Determinism: each seed twice, in two processes; the hashes of the traces must be equal.
+//! The determinism check: runs each seed in two processes and compares the trace hashes.
 
 use std::io;
 use std::process::{Command, ExitCode, Stdio};
@@ -9,16 +9,16 @@ use serde_json::json;
 use crate::arguments::RunArguments;
 use crate::output::{count, emit};
 
-/// A run whose two traces differ.
+/// A seed whose two runs produced different traces.
 struct Difference {
     seed: u64,
-    /// The scenario's file or the flag that tells what was run, with a blank before it; often nothing.
+    /// The scenario file or `--standard`, with a leading space. Empty for a random run.
     argument: String,
-    /// The first event that differs.
+    /// The first differing line of the two traces.
     event: String,
 }
 
-/// Checks the seeds. Exit code 1 when a seed's traces differ.
+/// Runs `check-determinism`. The exit code is 1 if the traces of any seed differ.
 pub(crate) fn check(arguments: &RunArguments) -> Result<ExitCode, ScenarioError> {
     let sources = arguments.sources()?;
     let sources = sources.iter().filter(|source| source.skipped().is_none());
@@ -36,7 +36,7 @@ pub(crate) fn check(arguments: &RunArguments) -> Result<ExitCode, ScenarioError>
     })
 }
 
-/// The runs that differ.
+/// Runs all seeds in two child processes, and returns the seeds whose trace hashes differ.
 fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     let seeds = arguments.range();
     let seeds = format!("{}..{}", seeds.start, seeds.end);
@@ -72,7 +72,7 @@ fn start(args: &[&str]) -> io::Result<std::process::Child> {
     command.args(args).stdout(Stdio::piped()).spawn()
 }
 
-/// What was run, its seed and the hash, of each line.
+/// Parses the output of `run --hashes` into sorted `((scenario argument, seed), hash)` tuples.
 fn sorted_lines(output: &[u8]) -> Vec<((String, u64), String)> {
     let text = String::from_utf8_lossy(output);
     let parse = |line: &str| {
@@ -86,7 +86,7 @@ fn sorted_lines(output: &[u8]) -> Vec<((String, u64), String)> {
     lines
 }
 
-/// The first line of the readable traces that differs.
+/// Runs `seed` twice with tracing, and returns the first pair of lines that differ.
 fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     let seed = seed.to_string();
     let mut args = vec!["repro", seed.as_str()];
@@ -107,7 +107,7 @@ fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     ))
 }
 
-/// The command that shows it again.
+/// Returns the shell command that repeats the determinism check for this seed.
 fn repro_command(difference: &Difference) -> String {
     let Difference { seed, argument, .. } = difference;
     format!("cargo run --release -p quorate-sim -- check-determinism{argument} --seed {seed}")

@@ -1,7 +1,9 @@
-//! Why a run failed: the property in one sentence, what was seen, and the events that show it.
+//! Collects the evidence for a failed run: the violated property, the observation, and the events
+//! that led to it.
 //!
-//! A violation says in words what was seen, and names members, entries, terms, leases, requests, keys and watchers there.
-//! What happened to those is the evidence; which of it depends on the property.
+//! A violation's message mentions members, entries, terms, leases, requests, keys and watchers.
+//! This module parses those identifiers and selects recorded events that involve them. The
+//! selection depends on the property.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +15,11 @@ use crate::record::path::PathSubject;
 use crate::record::{Event, EventIndex, EventKind, EventLocation, Operation, Record};
 use crate::run::{ASSERTED, Failure};
 
-/// More than this many events show nothing at first sight.
+/// The maximum number of events in the evidence. A longer list is too hard to read at a glance.
 const EVENTS_MAX: usize = 14;
 
-/// Faults that keep members from hearing of each other, or from acting, for as long as they last.
+/// The kinds of fault that keep members from communicating or making progress while the fault is
+/// active.
 const BLOCKING_FAULTS: &[&str] = &[
     "partition",
     "flap",
@@ -27,20 +30,20 @@ const BLOCKING_FAULTS: &[&str] = &[
     "stalled-disk",
 ];
 
-/// What shows that a property does not hold.
+/// The evidence that a run violated a property.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evidence {
-    /// What should have been so.
+    /// The violated property as a sentence, or the message of the failed assertion.
     pub rule: String,
-    /// What was seen instead, with the names that people use.
+    /// The observed behavior, with member names in place of IDs.
     pub seen: String,
-    /// The events, in order; at the last one it was seen.
+    /// The relevant events in order. The violation was detected at the last one.
     pub moments: Vec<EventIndex>,
-    /// The members that it concerns.
+    /// The members involved in the violation.
     pub members: Vec<MemberId>,
 }
 
-/// What the text of a violation names.
+/// The identifiers that a violation's message mentions.
 #[derive(Debug, Default)]
 struct Mentions {
     members: Vec<MemberId>,
@@ -89,7 +92,7 @@ fn numbers_after(text: &str, word: &str) -> impl Iterator<Item = u64> {
 }
 
 impl Record {
-    /// What shows that the run failed so.
+    /// Returns the evidence for `failure` from this recorded run.
     pub fn evidence(&self, failure: &Failure) -> Evidence {
         if failure.checker == ASSERTED {
             return self.evidence_of_assertion(&failure.message);
@@ -106,7 +109,8 @@ impl Record {
             }
         }
         if failure.message.contains("cannot start") {
-            // Where its log and its image end says nothing of the entries there.
+            // The indexes in a startup error only say where the WAL and checkpoint end. The entries
+            // at those indexes are irrelevant.
             mentions.entries.clear();
         }
         if let Some(EventLocation::Member(member)) = self.events.last().map(|event| event.place)
@@ -127,10 +131,11 @@ impl Record {
         }
     }
 
-    /// An assertion of a user's test is about what that test asked for last: what others did with the same keys, and
-    /// which faults there were.
+    /// Returns the evidence for a failed assertion in a user's test. The assertion presumably
+    /// concerns the last completed operation, so this selects the operations on the same keys, and
+    /// the faults.
     fn evidence_of_assertion(&self, message: &str) -> Evidence {
-        // `panicked at tests/lock.rs:1:2:`, and what was said
+        // The first line is `panicked at tests/lock.rs:1:2:`, and the panic message follows.
         let (location, text) = message.split_once('\n').unwrap_or(("", message));
         let text = match text.split_once("` failed: ") {
             Some((_, custom)) if text.starts_with("assertion `") => custom,
@@ -187,7 +192,8 @@ impl Record {
                     .extend(self.lifecycle_events(&mentions.members, relevant.first().copied()));
             }
             (_, "raft.promise") => {
-                // What was not written is the vote or the entries that the last messages are about.
+                // The member's last messages show which vote or entries it had not yet made
+                // durable.
                 for member in &mentions.members {
                     relevant.extend(self.unsynced(*member));
                     relevant.extend(self.last_at(*member, 4));
@@ -235,7 +241,8 @@ impl Record {
                 relevant.extend(self.lifecycle_events(&mentions.members, None));
             }
             ("state" | "snapshot" | "converge", _) => {
-                // Whatever is deleted by the log and not by a client is where members come to differ.
+                // Members usually diverge where data is deleted without a client's delete request:
+                // in lease revocation and compaction.
                 relevant.extend(self.last_entry("revoke lease "));
                 relevant.extend(self.last_request("compact "));
                 relevant.extend(self.last_checkpoint_events(&mentions.members));
@@ -282,7 +289,7 @@ impl Record {
         matches!(detail, EventKind::Sends(_) | EventKind::Hears(_))
     }
 
-    /// The last events at a member.
+    /// Returns the last `count` events on `member`, excluding the violation itself.
     fn last_at(&self, member: MemberId, count: usize) -> Vec<EventIndex> {
         self.last_where(count, |event| {
             event.place == EventLocation::Member(member)
@@ -290,21 +297,22 @@ impl Record {
         })
     }
 
-    /// When something was asked for last that begins so.
+    /// Returns the start of the last client request whose description begins with `prefix`.
     fn last_request(&self, prefix: &str) -> Vec<EventIndex> {
         self.last_where(1, |event| {
             matches!(event.what, EventKind::Begins(index) if self.operations[index].text.starts_with(prefix))
         })
     }
 
-    /// When an entry that begins so was written for the first time; the last such entry.
+    /// Returns the origin of the last Raft entry whose description begins with `prefix`.
     fn last_entry(&self, prefix: &str) -> Option<EventIndex> {
         let mut entries = self.entries.iter().rev();
         let ((index, _), _) = entries.find(|(_, entry)| entry.text.starts_with(prefix))?;
         self.entry_origin(*index)
     }
 
-    /// Where an entry comes from: the client's call, or the first write if no client asked for it.
+    /// Returns the event that created the entry at `index`: the client's request, or the entry's
+    /// first WAL write if no client proposed it.
     fn entry_origin(&self, index: u64) -> Option<EventIndex> {
         let entry = self
             .terms_of(index)
@@ -319,7 +327,7 @@ impl Record {
         }
     }
 
-    /// The last images that these members wrote or got.
+    /// Returns the last two checkpoint, snapshot install or backup events on `members`.
     fn last_checkpoint_events(&self, members: &[MemberId]) -> Vec<EventIndex> {
         let checkpoint_kinds = ["writes a checkpoint", "installs a snapshot", "backup"];
         self.last_where(2, |event| {
@@ -328,7 +336,8 @@ impl Record {
         })
     }
 
-    /// What a member was last told to be on its disk: the write and its end; and the last file that was made for the log.
+    /// Returns the request and completion of the last durable WAL write of `member`, and its last
+    /// creation of a WAL segment.
     fn last_synced(&self, member: MemberId) -> Vec<EventIndex> {
         let at = |event: &Event| event.place == EventLocation::Member(member);
         let mut relevant = self.last_where(1, |event| {
@@ -354,7 +363,7 @@ impl Record {
         found.map(|(moment, _)| moment).take(count).collect()
     }
 
-    /// The votes of a term that these members gave, or asked for.
+    /// Returns the events in which `members` requested or granted a vote in `term`.
     fn votes(&self, term: u64, members: &[MemberId]) -> Vec<EventIndex> {
         let mut seen = BTreeSet::new();
         let events = self.events.iter().enumerate();
@@ -365,7 +374,8 @@ impl Record {
             let message = &self.messages[position];
             let is_vote = message.kind == MessageType::MsgVote
                 || message.kind == MessageType::MsgVoteResp && !message.rejects;
-            // A candidate votes for itself, whomever it asks.
+            // A vote request counts as the candidate's vote for itself, regardless of the
+            // recipient.
             let candidate = match message.kind {
                 MessageType::MsgVote => message.from,
                 _ => message.to,
@@ -378,7 +388,7 @@ impl Record {
         votes.map(|(moment, _)| moment).collect()
     }
 
-    /// When members began to lead in a term.
+    /// Returns the events in which a member became leader in `term`.
     fn elections_won(&self, term: u64) -> Vec<EventIndex> {
         let mut seen = BTreeSet::new();
         let events = self.events.iter().enumerate();
@@ -391,7 +401,8 @@ impl Record {
         leads.map(|(moment, _)| moment).collect()
     }
 
-    /// When the last members began to lead.
+    /// Returns the events in which the leaders of the last `count` terms with a leader were
+    /// elected.
     fn newest_leaders(&self, count: usize) -> Vec<EventIndex> {
         let terms: BTreeSet<_> = (self.events.iter())
             .filter_map(|event| match event.what {
@@ -403,7 +414,8 @@ impl Record {
         newest.flat_map(|term| self.elections_won(term)).collect()
     }
 
-    /// The last end and the last beginning of each member's process since then, and whether it stood still.
+    /// Returns the last crash, restart, pause and snapshot install of each member, omitting events
+    /// before `since`.
     fn lifecycle_events(&self, members: &[MemberId], since: Option<EventIndex>) -> Vec<EventIndex> {
         let since = since.unwrap_or(0);
         let mut found = Vec::new();
@@ -427,7 +439,7 @@ impl Record {
         found
     }
 
-    /// The faults that are not over.
+    /// Returns the start events of the last two `BLOCKING_FAULTS` that are still active.
     fn active_faults(&self) -> Vec<EventIndex> {
         let mut faults = BTreeMap::new();
         for (moment, event) in self.events.iter().enumerate() {
@@ -444,7 +456,7 @@ impl Record {
         faults.into_values().rev().take(2).collect()
     }
 
-    /// What a member wants written and was not told of.
+    /// Returns the last two WAL writes that `member` has requested but that have not completed.
     fn unsynced(&self, member: MemberId) -> Vec<EventIndex> {
         let of = |event: &&Event| event.place == EventLocation::Member(member);
         let written = self
@@ -497,7 +509,8 @@ impl Record {
         relevant
     }
 
-    /// What a watcher heard last, and when it came to the member that told it.
+    /// Returns the last events of `watcher`, and the event in which it connected to its current
+    /// member.
     fn watcher_events(&self, watcher: usize) -> Vec<EventIndex> {
         let location = EventLocation::Watcher(watcher);
         let mut relevant = self.last_where(5, |event| event.place == location);
@@ -515,7 +528,7 @@ impl Record {
         relevant
     }
 
-    /// Whatever was asked about a lease.
+    /// Returns the last requests and responses that mention `lease`, and its revocations.
     fn lease_events(&self, lease: u64) -> Vec<EventIndex> {
         let word = format!("lease {lease}");
         let mentions_lease = |text: &str| {
@@ -528,7 +541,8 @@ impl Record {
             EventKind::Answers(position) => mentions_lease(&self.operations[*position].text),
             _ => false,
         });
-        // The leader ends a lease by itself.
+        // The leader revokes an expired lease without a client request, so search the Raft entries
+        // too.
         let entries = self
             .entries
             .iter()
@@ -538,7 +552,8 @@ impl Record {
         relevant
     }
 
-    /// What was asked last, from call to answer.
+    /// Returns the last event in which a member received or responded to a request, and the start
+    /// of that request.
     fn last_operation(&self) -> Vec<EventIndex> {
         let last = self.last_where(1, |event| {
             matches!(event.what, EventKind::Answers(_) | EventKind::Asked(_))
@@ -552,7 +567,7 @@ impl Record {
         relevant
     }
 
-    /// When a key changed last, on each member.
+    /// Returns the event that last modified `key` on each member.
     fn last_changes(&self, key: &[u8]) -> Vec<EventIndex> {
         let members = self.members.iter();
         let last = members.filter_map(|(id, _)| self.changes_of_key(*id, key).next_back());

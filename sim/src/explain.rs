@@ -1,4 +1,5 @@
-//! What a seed makes of a scenario, for people: the concrete schedule.
+//! Formats the configuration that a seed generates (cluster settings, workload and fault schedule)
+//! as text.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -11,26 +12,26 @@ use quorate_sim::plan::{Alteration, Direction, Fault, Kind, RotTarget, Shape, Ta
 use crate::case_source::CaseSource;
 use crate::output::count;
 
-/// The schedule of a seed.
+/// Returns the cluster settings, workload and fault schedule of `seed` as text.
 pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
     let concrete = source.concrete(seed);
     let mut text = format!("Configuration of {}:\n", source.describe(seed));
     let options = &concrete.options;
     for (name, line) in settings(options) {
-        writeln!(text, "  {name:<9} {line}").expect("a string takes everything");
+        writeln!(text, "  {name:<9} {line}").expect("writing to a String cannot fail");
     }
     for group in &options.load.groups {
-        writeln!(text, "  workload  {}", load(group)).expect("a string takes everything");
+        writeln!(text, "  workload  {}", load(group)).expect("writing to a String cannot fail");
     }
     let mut by_time: Vec<_> = options.plan.iter().enumerate().collect();
     by_time.sort_by_key(|(_, fault)| fault.from.latest_ns());
     for (index, fault) in by_time {
         let line = fault_line(fault, &options.plan);
-        writeln!(text, "  fault {index:>3} {line}").expect("a string takes everything");
+        writeln!(text, "  fault {index:>3} {line}").expect("writing to a String cannot fail");
     }
     for id in &concrete.absent {
         writeln!(text, "  omitted   {id}: not selected for this seed")
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
     }
     text
 }
@@ -122,7 +123,7 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
     ]
 }
 
-/// Parts per million as a percentage.
+/// Formats parts per million as a percentage.
 fn ppm(rate: u32) -> String {
     format!("{}%", f64::from(rate) / 10_000.0)
 }

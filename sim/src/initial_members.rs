@@ -7,10 +7,10 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::member_id;
 use quorate_core::types::MemberId;
 
-/// More initial members than any run has.
+/// An upper bound on the number of initial members in any run.
 const MAX_MEMBERS: u64 = 20;
 
-/// The members `m1` to `m<count>`.
+/// Returns the records of the members `m1` to `m<count>`.
 pub(crate) fn initial_members(count: u64) -> Vec<MemberRecord> {
     let member = |number: u64| {
         let peer_urls = vec![format!("http://10.0.0.{number}:2380")];
@@ -25,7 +25,8 @@ pub(crate) fn initial_members(count: u64) -> Vec<MemberRecord> {
     (1..=count).map(member).collect()
 }
 
-/// The name of an initial member, or the first four hex digits of a later member's ID.
+/// Returns the name of an initial member, or the first four hex digits of the ID of a member that
+/// joined later.
 pub(crate) fn name(member: MemberId) -> String {
     static NAMES: OnceLock<BTreeMap<MemberId, String>> = OnceLock::new();
     let names = NAMES.get_or_init(|| {

@@ -1,4 +1,4 @@
-//! What runs came to, for programs: one line of JSON each.
+//! Formats run results as JSON Lines, for `--json`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::batch::FinishedRun;
 use crate::case_source::CaseSource;
 use crate::report::Summary;
 
-/// The line of a seed. Only failing seeds that get a report have a headline.
+/// Returns the JSON line for one seed. `headline` is given only for failing seeds that got a
+/// report.
 pub(crate) fn seed_line(
     source: &CaseSource,
     finished: &FinishedRun,
@@ -45,7 +46,7 @@ pub(crate) fn seed_line(
     line.to_string()
 }
 
-/// The line of a scenario, or of all random seeds, after all its seeds.
+/// Returns the JSON line that sums up all seeds of one scenario, or all random seeds.
 pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     let faults = summary.faults().filter(|(_, count)| *count > 0);
     let line = json!({
@@ -66,7 +67,7 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     line.to_string()
 }
 
-/// The line of a scenario that was not run.
+/// Returns the JSON line for a skipped scenario.
 pub(crate) fn skipped_line(name: &str, reason: &str) -> String {
     json!({"scenario": name, "verdict": "skipped", "message": reason}).to_string()
 }

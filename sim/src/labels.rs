@@ -1,6 +1,6 @@
-//! Plain names for the kinds of faults. Scenario files and JSON output use the kind itself.
+//! Display names for the kinds of fault. Scenario files and JSON output use the kind's ID instead.
 
-/// The kind, its plain name, and the preposition before its target.
+/// For each kind of fault: its ID, its display name, and the preposition that precedes its target.
 const LABELS: &[(&str, &str, &str)] = &[
     ("crash", "crash", "of"),
     ("power-loss", "power loss", "on"),
@@ -32,18 +32,19 @@ const LABELS: &[(&str, &str, &str)] = &[
     ("update-urls", "peer URL change", "on"),
 ];
 
-/// The plain name of a kind of fault, and the preposition before its target.
+/// Returns the display name of a kind of fault, and the preposition that precedes its target.
 pub(crate) fn row(kind: &str) -> (&str, &'static str) {
     let row = LABELS.iter().find(|(known, ..)| *known == kind);
     row.map_or((kind, "on"), |(_, label, word)| (*label, *word))
 }
 
-/// The plain name of a kind of fault, such as "bit rot" for `rot`. Other text is returned as it is.
+/// Returns the display name of a kind of fault, such as "bit rot" for `rot`. Any other string is
+/// returned unchanged.
 pub fn fault_label(kind: &str) -> &str {
     row(kind).0
 }
 
-/// Whether `kind` names a kind of fault.
+/// Returns whether `kind` is the ID of a kind of fault.
 pub(crate) fn is_fault(kind: &str) -> bool {
     LABELS.iter().any(|(known, ..)| *known == kind)
 }

@@ -1,4 +1,5 @@
-//! The deterministic simulator of Quorate.
+//! Quorate's deterministic simulator: runs clusters in virtual time, injects faults and checks
+//! safety and liveness properties.
 #![forbid(unsafe_code)]
 
 pub mod budget;

@@ -1,173 +1,184 @@
-//! The load of a run: groups of clients, each of which does one kind of work on some keys, at some pace, at some members.
+//! Workload definitions: groups of clients, each with one kind of operation, a key set, a think
+//! time and target members.
 //!
-//! A load is data and nothing more: it is drawn from a seed or written down in a scenario, and `world` carries it out.
-//! Groups share their keys (`key-a`, `key-b`, ...), so that a scenario composes what it wants to meet: puts against
-//! watches, deletes against transactions. Locks, elections and registers have keys of their own.
+//! A workload is plain data. It is generated from a seed or read from a scenario, and the `world`
+//! module executes it. Groups share their keys (`key-a`, `key-b`, ...), so a scenario can make
+//! operations conflict, such as puts with watches or deletes with transactions. Locks, elections
+//! and registers use separate keys.
 
 use crate::random::{Purpose, Stream};
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// Runs with very many keys, in a million: they take longer than others.
+/// The probability that a random run includes [`Work::Bulk`], in parts per million. It is low
+/// because these runs are slow.
 const BULK_PPM: u32 = 15_000;
 
-/// What all clients of a run do.
+/// The workload of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
-    /// The groups, in the order in which their clients are numbered.
+    /// The client groups. Clients are numbered in this order.
     pub groups: Vec<Group>,
-    /// A watch response of this size is split for watchers that asked for fragments (`--max-request-bytes` and 512
-    /// KiB).
+    /// The size in bytes at which a watch response is fragmented, for watchers that enable
+    /// fragmentation. The server uses `--max-request-bytes` plus 512 KiB.
     pub watch_response_bytes_max: usize,
 }
 
-/// Some clients that do the same.
+/// A group of clients with identical behavior.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// What they do.
+    /// The kind of operation that the clients perform.
     pub work: Work,
-    /// How many they are.
+    /// The number of clients.
     pub clients: u64,
-    /// How many keys they use, at most [`KEYS_MAX`].
+    /// The number of keys that the clients use, at most [`KEYS_MAX`].
     pub keys: u64,
-    /// The longest value that they write.
+    /// The maximum size of a written value, in bytes.
     pub value_bytes_max: u64,
-    /// The mean pause of a client between two operations; of a watcher, the longest time that it does not read.
+    /// A client's mean think time between operations, in nanoseconds. For a watcher, the maximum
+    /// time between reads.
     pub think_ns: u64,
-    /// Which members they ask.
+    /// The members to which the clients send requests.
     pub target: Target,
 }
 
-/// Keys that a group can use.
+/// The maximum number of keys per group.
 pub const KEYS_MAX: u64 = 20;
 
-/// Keys that [`Work::Bulk`] uses for each key of its group.
+/// The number of subkeys that [`Work::Bulk`] uses under each key of its group.
 pub const BULK_KEYS: u64 = 600;
 
-/// Which member a client asks.
+/// The policy by which a client chooses a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Any, another one each time.
+    /// A random member for each request.
     Any,
-    /// Always the same one; the clients of a group are spread over all members.
+    /// A fixed member per client. The clients of a group are spread over all members.
     Each,
-    /// The one that leads, as long as one does.
+    /// The current leader, if there is one.
     Leader,
-    /// Any that does not lead.
+    /// Any member that is not the leader.
     Follower,
 }
 
-/// What a client does.
+/// The kind of operation that a client performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Some of everything that reads and writes.
+    /// A mix of reads, writes, lease operations and compactions.
     Mixed {
-        /// Compactions, in a million operations.
+        /// The fraction of operations that are compactions, in parts per million.
         compaction_ppm: u32,
-        /// Operations that concern leases, in a million.
+        /// The fraction of operations that involve leases, in parts per million.
         lease_ppm: u32,
-        /// The longest TTL, in seconds.
+        /// The maximum lease TTL, in seconds.
         lease_ttl_max: u64,
     },
-    /// Puts.
+    /// Put requests.
     Put,
-    /// Reads of one key: linearizable, or of what the member has.
+    /// Single-key reads.
     Get {
-        /// Whether the member answers from what it has.
+        /// Whether the reads are serializable (served from local state) instead of linearizable.
         is_local: bool,
     },
-    /// Reads of several keys, at present and past revisions.
+    /// Range reads, at current and past revisions.
     Range {
-        /// Whether the member answers from what it has.
+        /// Whether the reads are serializable (served from local state) instead of linearizable.
         is_local: bool,
     },
-    /// Deletions, of one key or of several.
+    /// Deletes of single keys and of ranges.
     Delete,
-    /// Transactions of anything that write.
+    /// Write transactions with arbitrary operations.
     Txn,
-    /// Transactions that change nothing: conditions with ranges, alone, or not even those.
+    /// Read-only transactions: comparisons with range reads, comparisons alone, or empty
+    /// transactions.
     ReadTxn,
-    /// Compare-and-swap chains: reads a key, then swaps it for what it read.
+    /// Compare-and-swap chains: the client reads a key, then updates it on the condition that it is
+    /// unchanged.
     Swap,
-    /// Puts, gets, swaps and deletions of keys that no other load touches; the history is judged from outside as well.
+    /// Puts, gets, compare-and-swaps and deletes on keys that no other workload uses. The black-box
+    /// linearizability checker also checks this history.
     Register,
-    /// Leases that are kept alive, with keys on them, until the client leaves or falls silent.
+    /// Leases with attached keys. The client keeps each lease alive until it revokes or abandons
+    /// it.
     Lease(SessionWork),
-    /// A lock as etcd's clients build it.
+    /// A distributed lock, using the protocol of etcd's client library.
     Lock(SessionWork),
-    /// An election as etcd's clients build it.
+    /// A leader election, using the protocol of etcd's client library.
     Election(SessionWork),
-    /// Watches.
+    /// Watch streams.
     Watch(WatchWork),
-    /// Compactions.
+    /// Compaction requests.
     Compaction {
-        /// They leave this many revisions at most.
+        /// The maximum number of revisions that a compaction retains.
         behind_max: u64,
     },
-    /// Checkpoints at once.
+    /// Requests for an immediate checkpoint.
     Checkpoint,
-    /// Backups, which their clients take slowly.
+    /// Snapshot backups, which the client downloads slowly.
     Backup,
-    /// Users, roles and the switch, and reads and writes of users who may or may not; all other clients act as root
-    /// then.
+    /// Changes to users and roles, enabling and disabling authentication, and both permitted and
+    /// forbidden requests. The clients of all other groups then act as root.
     Auth,
-    /// All that, and users with and without passwords who log in, and questions for users and roles.
+    /// The operations of [`Work::Auth`], plus logins by users with and without passwords, and user
+    /// and role queries.
     Login,
-    /// Reads of several keys within bounds on revisions, in any order: linearizable, or of what the member has.
+    /// Range reads with revision filters and any sort order, both linearizable and serializable.
     Selection,
-    /// Transactions that write up to a hundred keys, and reads and deletions of as many: below each key there are
-    /// [`BULK_KEYS`] more.
+    /// Transactions, reads and deletes that cover up to 100 keys. Each key of the group has
+    /// [`BULK_KEYS`] subkeys.
     Bulk,
 }
 
-/// How clients with a lease behave.
+/// Settings for the clients that hold a lease: the lease, lock and election workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionWork {
-    /// The longest TTL that they ask for, in seconds.
+    /// The maximum TTL that a client requests, in seconds.
     pub ttl_max: u64,
-    /// How long a lock is held or an office kept, about.
+    /// The approximate time for which a client holds a lock or stays elected, in nanoseconds.
     pub hold_ns: u64,
-    /// How often a client falls silent instead of leaving in order, in a million; its lease must end by itself.
+    /// The probability that a client abandons its lease instead of revoking it, in parts per
+    /// million. An abandoned lease must expire.
     pub silent_ppm: u32,
 }
 
-/// How watchers behave.
+/// Settings for watch clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchWork {
-    /// Where a watch begins; `None` draws for each watcher.
+    /// The start revision. With `None`, each watcher picks one at random.
     pub start: Option<WatchStart>,
-    /// Watches on one stream, at most.
+    /// The maximum number of watches per stream.
     pub watches_max: u64,
-    /// How often a watcher asks for progress or leaves its member, in a million times that it has read.
+    /// The probability that a watcher requests a progress notification or switches members after a
+    /// read, in parts per million.
     pub restless_ppm: u32,
 }
 
-/// Where a watch begins.
+/// The start revision of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchStart {
-    /// With what comes.
+    /// The current revision, so that the watch receives only new events.
     Now,
-    /// At the first revision.
+    /// The first revision.
     Beginning,
-    /// This many revisions ago, at most.
+    /// A past revision.
     Past {
-        /// At most so many.
+        /// The maximum number of revisions behind the current revision.
         behind_max: u64,
     },
-    /// At a revision that is still to come.
+    /// A future revision.
     Future {
-        /// At least so many revisions ahead.
+        /// The minimum number of revisions ahead of the current revision.
         ahead_min: u64,
-        /// At most so many.
+        /// The maximum number of revisions ahead of the current revision.
         ahead_max: u64,
     },
-    /// Below the compact revision, if there is one.
+    /// A revision below the compact revision, if the store has been compacted.
     Compacted,
 }
 
 impl Load {
-    /// The load of a seed.
+    /// Generates a random workload from `seed`.
     pub fn sample(seed: u64) -> Self {
         let stream = &mut Stream::new(seed, Purpose::Load, 0);
         let mut groups = vec![Group::sample_mixed(stream)];
@@ -184,7 +195,7 @@ impl Load {
                 groups.push(Group::sample(stream, work, 3));
             }
         }
-        // Now and then much of one thing.
+        // Some runs add a group that performs only one kind of operation.
         let single_kinds = [
             Work::Put,
             Work::Get { is_local: false },
@@ -231,15 +242,16 @@ impl Load {
         }
     }
 
-    /// Whether clients have users.
+    /// Returns whether any group uses authentication.
     pub fn has_auth(&self) -> bool {
         self.groups.iter().any(|group| group.work.has_users())
     }
 
-    /// Sets the pace so that all clients together do about this many operations a second.
+    /// Scales the think times so that all clients together, except watchers, perform about
+    /// `per_second` operations per second.
     pub fn set_rate(&mut self, per_second: u64) {
         let sends_requests = |group: &&mut Group| !matches!(group.work, Work::Watch(_));
-        // Operations in a thousand seconds.
+        // The current rate, in operations per 1,000 seconds.
         let current_rate = self.groups.iter_mut().filter(sends_requests).map(|group| {
             let think_ns = group.think_ns.max(1);
             1000 * SECOND * group.clients / think_ns
@@ -250,7 +262,7 @@ impl Load {
         }
     }
 
-    /// A load of these groups.
+    /// Creates a workload from `groups`, with the default watch fragment size.
     pub fn of(groups: Vec<Group>) -> Self {
         Self {
             groups,
@@ -260,7 +272,7 @@ impl Load {
 }
 
 impl Group {
-    /// One client with usual keys, values and pace.
+    /// Creates a group of one client with the default key count, value size and think time.
     pub fn of(work: Work) -> Self {
         Self {
             work,
@@ -272,7 +284,8 @@ impl Group {
         }
     }
 
-    /// Sets the pace so that the whole group does about this many operations a second.
+    /// Sets the think time so that the whole group performs about `per_second` operations per
+    /// second.
     pub fn with_rate(mut self, per_second: u64) -> Self {
         self.think_ns = SECOND * self.clients.max(1) / per_second.max(1);
         self
@@ -325,7 +338,7 @@ impl Group {
 }
 
 impl SessionWork {
-    /// Short leases that are held for a while and mostly given back.
+    /// The default settings: short leases that are held briefly and usually revoked.
     pub const DEFAULT: Self = Self {
         ttl_max: 4,
         hold_ns: 500 * MILLISECOND,
@@ -342,7 +355,7 @@ impl SessionWork {
 }
 
 impl WatchWork {
-    /// One watch from anywhere on each stream.
+    /// The default settings: one watch per stream, from a random start revision.
     pub const DEFAULT: Self = Self {
         start: None,
         watches_max: 1,
@@ -351,7 +364,7 @@ impl WatchWork {
 }
 
 impl WatchStart {
-    /// One of them.
+    /// Picks a random kind of start revision.
     pub fn sample(stream: &mut Stream) -> Self {
         let future = Self::Future {
             ahead_min: 1,
@@ -370,7 +383,7 @@ impl WatchStart {
 }
 
 impl Work {
-    /// Every kind by its name in scenarios, with its usual settings.
+    /// Returns every kind of work with its name in scenario files and its default settings.
     pub fn kinds() -> impl Iterator<Item = (&'static str, Self)> {
         Self::all().into_iter().chain([
             ("txn-read", Self::ReadTxn),
@@ -380,12 +393,13 @@ impl Work {
         ])
     }
 
-    /// Whether its clients act as one of several users.
+    /// Returns whether this workload's clients authenticate as different users.
     pub fn has_users(&self) -> bool {
         matches!(self, Self::Auth | Self::Login)
     }
 
-    /// The kinds that there have always been. [`Work::kinds`] has the others, too.
+    /// Returns a fixed subset of 18 kinds of work, with their names. Use [`Work::kinds`] to get
+    /// every kind.
     pub fn all() -> [(&'static str, Self); 18] {
         let session = SessionWork::DEFAULT;
         let mixed = Self::Mixed {
@@ -415,13 +429,13 @@ impl Work {
         ]
     }
 
-    /// The kind of this name.
+    /// Returns the kind of work that scenario files call `name`, with its default settings.
     pub fn named(name: &str) -> Option<Self> {
         let found = Self::kinds().find(|(known, _)| *known == name);
         found.map(|(_, work)| work)
     }
 
-    /// Its name.
+    /// Returns the name of this kind of work in scenario files.
     pub fn name(&self) -> &'static str {
         let is_same = |other: &Self| match (self, other) {
             (Self::Get { is_local: one }, Self::Get { is_local: two })
@@ -434,7 +448,7 @@ impl Work {
 }
 
 impl Target {
-    /// The target of this name in scenarios.
+    /// Returns the target that scenario files call `name`.
     pub fn named(name: &str) -> Option<Self> {
         Some(match name {
             "any" => Self::Any,

@@ -1,4 +1,4 @@
-//! The simulator's command line.
+//! The `quorate-sim` binary, the simulator's command line.
 #![forbid(unsafe_code)]
 
 mod arguments;
@@ -14,7 +14,7 @@ mod output;
 mod report;
 mod tables;
 
-/// A run allocates for every message and entry; this takes a tenth off it.
+/// A run allocates for every message and entry. mimalloc reduces its run time by about 10%.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

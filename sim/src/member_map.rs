@@ -1,15 +1,17 @@
-//! What there is of each member. A run looks members up at every event and has few of them: a short list is faster than a
-//! tree.
+//! A small map from member ID to value, stored as sorted vectors.
+//!
+//! The simulator looks up a member at every event. With so few members, a linear scan is faster
+//! than a `BTreeMap`.
 
 use std::ops::Index;
 
 use quorate_core::types::MemberId;
 
-/// Something for each member, in the order of their ids.
+/// A map with one value per member, which iterates in member ID order.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberMap<T> {
     ids: Vec<MemberId>,
-    /// In the same order.
+    /// `values[i]` belongs to `ids[i]`.
     values: Vec<T>,
 }
 
@@ -41,7 +43,7 @@ impl<T> MemberMap<T> {
         self.ids.contains(member)
     }
 
-    /// Replaces what there was.
+    /// Inserts the member's value, replacing any previous value.
     pub(crate) fn insert(&mut self, member: MemberId, value: T) {
         if let Some(position) = self.position(member) {
             self.values[position] = value;
@@ -73,7 +75,7 @@ impl<T> Index<&MemberId> for MemberMap<T> {
     type Output = T;
 
     fn index(&self, member: &MemberId) -> &T {
-        self.get(member).expect("a member")
+        self.get(member).expect("the member is in the map")
     }
 }
 

@@ -1,9 +1,9 @@
-//! A quick hash for names that stand in the program itself: of properties, and of what is counted. Some are looked up at
-//! every event, and they are not chosen so that they collide.
+//! A fast, non-cryptographic hasher for property and counter names, some of which are looked up on
+//! every event. The names are string literals, so resistance to collision attacks is unnecessary.
 
 use std::hash::Hasher;
 
-/// Hashes a name.
+/// A multiply-and-rotate hasher for short, trusted strings.
 #[derive(Default)]
 pub(crate) struct NameHasher(u64);
 

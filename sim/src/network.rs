@@ -1,18 +1,20 @@
-//! The network between members: it loses, delays, repeats, resets and holds back, but never changes what it carries.
+//! The simulated peer network. It drops, delays, duplicates and reorders messages and resets
+//! connections, but never corrupts a message.
 //!
-//! It owns the links and what is held on them; the world owns the queue of what is on its way. Every message is
-//! encoded when it is sent and decoded when it arrives.
+//! The network owns the state of each link; messages in flight wait in the simulator's event queue.
+//! Every message is encoded when it is sent and decoded when it arrives.
 //!
-//! As between real members there are two lanes in each direction, appends and the rest, each of them in order unless
-//! a run allows otherwise. A proposal is never repeated: it has no identity that the log would know it by, and the
-//! connection that carries it does not repeat either.
+//! Like the real transport, each directed link has two FIFO queues, called *lanes*: one for
+//! `MsgApp` and one for all other messages. A lane reorders messages only if the run enables that.
+//! Proposals are never duplicated, because the Raft log cannot deduplicate them and a real
+//! connection does not duplicate them either.
 //!
-//! What is wrong with a link is a set of [`Ill`]s, each named by the fault that brought it, so that faults may overlap
-//! and end one by one.
+//! Each [`LinkFault`] is tagged with the planned fault that caused it, so faults can overlap and
+//! end independently.
 //!
 //! ```text
-//!   send ─► loss? ─► queue full? ─► bandwidth ─► delay, lane order ─► under way ─► cut or reset meanwhile? ─► arrive
-//!                       │ refused                    cut and holding: kept until the cut ends
+//!   send ─► loss? ─► lane full? ─► bandwidth ─► delay ─► in flight ─► cut or reset? ─► arrive
+//!                       │ rejected           with `hold`, a cut link buffers until it heals
 //! ```
 
 use std::collections::BTreeMap;
@@ -25,113 +27,117 @@ use quorate_proto::raftpb::{Message, MessageType};
 pub use crate::compat::network::*;
 use crate::random::{Purpose, Stream};
 
-/// What would wait longer for bandwidth finds the lane full, and no message needs more for itself: a narrow link must not
-/// be late for minutes after it has become wide.
+/// The cap on a message's queueing delay and on its transmission time under a bandwidth limit. A
+/// message that would queue for longer is rejected. Without the cap, a backlog could delay a link
+/// for minutes after the limit is lifted.
 const WAIT_NS_MAX: u64 = 1_000_000_000;
 
-/// How bad the network of a run is.
+/// The baseline network behavior for a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkOptions {
-    /// The usual delay of a message.
+    /// The typical one-way latency of a message.
     pub delay_ns: u64,
-    /// Messages lost, in a million.
+    /// The probability that a message is dropped, in parts per million.
     pub loss_ppm: u32,
-    /// Messages repeated, in a million.
+    /// The probability that a message is duplicated, in parts per million.
     pub repeat_ppm: u32,
-    /// Messages that overtake those before them in their lane, in a million.
+    /// The probability that a message may overtake earlier messages in its lane, in parts per
+    /// million.
     pub overtake_ppm: u32,
-    /// Whether a cut link holds messages back until it heals, instead of losing them.
+    /// Whether a cut link buffers messages until it heals, instead of dropping them.
     pub hold: bool,
-    /// Bytes that a link carries in a second; 0 is no limit.
+    /// The bandwidth of each link in bytes per second, or 0 for no limit.
     pub bandwidth: u64,
-    /// Messages that may be under way in a lane; what comes then is refused.
+    /// The maximum number of messages in flight per lane. Further messages are rejected.
     pub queue_max: u32,
 }
 
-/// Something that is wrong with a link.
+/// A fault on one directed link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkFault {
-    /// Nothing passes.
+    /// The link delivers no messages.
     Cut,
-    /// Every message takes so many times as long.
+    /// Latency is multiplied by this factor.
     Slow(u64),
-    /// So many messages in a million are lost.
+    /// Messages are dropped with this probability, in parts per million.
     Lossy(u32),
-    /// It carries only so many bytes in a second.
+    /// Bandwidth is limited to this many bytes per second.
     Narrow(u64),
 }
 
-/// A message that will arrive.
+/// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// When.
+    /// The simulation time at which the message arrives.
     pub at_ns: u64,
-    /// The member that sent it.
+    /// The sender.
     pub from: MemberId,
-    /// The member that it is for.
+    /// The recipient.
     pub to: MemberId,
     /// The encoded message.
     pub bytes: Bytes,
-    /// Its number on its link.
+    /// The message's sequence number on its link.
     pub number: u64,
-    /// When it was sent.
+    /// The simulation time at which the message was sent.
     pub sent_ns: u64,
-    /// The connection that carries it; what an earlier one carried is lost.
+    /// The link's connection number when the message was sent. The message is dropped if the
+    /// connection has been reset since then.
     connection: u32,
-    /// The lane that it takes room in; a repetition takes none.
+    /// The lane whose capacity the message uses, or `None` for a duplicate, which uses no capacity.
     lane: Option<u8>,
 }
 
-/// The way from one member to another.
+/// The current condition of the link from one member to another.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkStatus {
-    /// Whether nothing passes.
+    /// Whether a partition blocks the link.
     pub is_cut: bool,
-    /// The usual delay.
+    /// The typical one-way latency.
     pub delay_ns: u64,
-    /// What is lost, in a million.
+    /// The probability that a message is dropped, in parts per million.
     pub loss_ppm: u32,
 }
 
-/// What became of a message that was sent.
+/// The result of sending a message.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// It will arrive.
+    /// The delivery to schedule, or `None` if the message was dropped, rejected or buffered.
     pub first: Option<Delivery>,
-    /// It will arrive once more.
+    /// A second delivery, if the network duplicated the message.
     pub again: Option<Delivery>,
-    /// The lane was full, and the sender knows.
+    /// Whether the message was rejected because its lane was full. Unlike a loss, the sender can
+    /// observe this.
     pub is_refused: bool,
 }
 
-/// What a network has done.
+/// Message counters for the whole network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetworkCounts {
-    /// Messages given to it.
+    /// Messages passed to [`Network::send`].
     pub sent: u64,
-    /// Lost on their way without any other reason.
+    /// Messages dropped by the baseline random loss.
     pub lost: u64,
-    /// Lost in a cut.
+    /// Messages dropped by a partition.
     pub cut: u64,
-    /// Repeated.
+    /// Messages that were duplicated.
     pub repeated: u64,
-    /// Delivered before one that was sent earlier in the same lane.
+    /// Messages delivered before an earlier message in the same lane.
     pub overtaken: u64,
-    /// Held back by a cut link and delivered later.
+    /// Messages buffered by a cut link, for delivery after it heals.
     pub held: u64,
-    /// Refused, since the lane was full.
+    /// Messages rejected because their lane was full.
     pub refused: u64,
-    /// Lost with their connection.
+    /// Messages dropped by a connection reset.
     pub reset: u64,
-    /// Sent on a slow link.
+    /// Messages sent on a link with a [`LinkFault::Slow`] fault.
     pub slowed: u64,
-    /// Lost on a lossy link.
+    /// Messages dropped by a [`LinkFault::Lossy`] fault.
     pub lost_on_bad_link: u64,
-    /// That had to wait for bandwidth.
+    /// Messages delayed by a bandwidth limit.
     pub queued: u64,
 }
 
-/// All links of a cluster.
+/// The simulated links between all members of a cluster.
 #[derive(Debug)]
 pub struct Network {
     seed: u64,
@@ -143,29 +149,29 @@ pub struct Network {
 #[derive(Debug)]
 struct Link {
     stream: Stream,
-    /// What is wrong with it, by fault.
+    /// The active faults, each with the index of the planned fault that caused it.
     faults: Vec<(usize, LinkFault)>,
-    /// What the ills come to.
+    /// This field and the next three cache the combined effect of `faults`.
     is_cut: bool,
     delay_factor: u64,
     loss_ppm: u32,
     bandwidth: u64,
-    /// When the last message of each lane arrives.
+    /// The arrival time of the last message in each lane.
     last_arrival_ns: [u64; 2],
-    /// Messages under way in each lane.
+    /// The number of messages in flight in each lane.
     in_flight: [u32; 2],
-    /// When everything that was sent is on the wire.
+    /// The time at which the link finishes transmitting all queued messages.
     busy_until_ns: u64,
-    /// Messages sent.
+    /// The number of messages sent on this link.
     sent: u64,
-    /// Counts connections.
+    /// The current connection number, incremented by each reset.
     connection: u32,
-    /// Kept until the link heals.
+    /// Messages buffered until the link heals.
     held: Vec<Delivery>,
 }
 
 impl Network {
-    /// A network without messages.
+    /// Creates an idle network without link faults.
     pub fn new(seed: u64, options: NetworkOptions) -> Self {
         Self {
             seed,
@@ -175,12 +181,13 @@ impl Network {
         }
     }
 
-    /// What it has done so far.
+    /// Returns the message counters.
     pub fn counts(&self) -> NetworkCounts {
         self.counts
     }
 
-    /// From now on it is a good network: nothing is lost, repeated, overtaken or refused.
+    /// Turns off the baseline loss, duplication, reordering, bandwidth limit and queue limit. Link
+    /// faults stay active.
     pub fn make_reliable(&mut self) {
         self.options.loss_ppm = 0;
         self.options.repeat_ppm = 0;
@@ -192,7 +199,7 @@ impl Network {
         }
     }
 
-    /// Sends a message; it may arrive once, more often, or never.
+    /// Sends a message and returns the deliveries to schedule: none, one or two.
     pub fn send(&mut self, now_ns: u64, from: MemberId, to: MemberId, message: &Message) -> Sent {
         let options = self.options;
         let (link, counts) = self.link(from, to);
@@ -266,7 +273,10 @@ impl Network {
         }
     }
 
-    /// What arrives now. `None` when the link was cut or its connection reset meanwhile; it may come later.
+    /// Completes a delivery and returns the decoded message.
+    ///
+    /// Returns `None` if the link was cut or reset while the message was in flight. With
+    /// [`NetworkOptions::hold`], a cut link delivers the message after it heals.
     pub fn arrive(&mut self, delivery: Delivery) -> Option<Message> {
         let options = self.options;
         let (link, counts) = self.link(delivery.from, delivery.to);
@@ -286,10 +296,11 @@ impl Network {
             counts.cut += 1;
             return None;
         }
-        Some(Message::decode(delivery.bytes).expect("what was encoded can be decoded"))
+        Some(Message::decode(delivery.bytes).expect("an encoded message decodes"))
     }
 
-    /// A fault makes the way from one member to another ill, in this direction only.
+    /// Adds a fault to the link from `from` to `to`, in that direction only. Pass the same `fault`
+    /// index to [`Self::end_fault`] to remove it.
     pub fn add_fault(&mut self, fault: usize, from: MemberId, to: MemberId, link_fault: LinkFault) {
         let options = self.options;
         let (link, _) = self.link(from, to);
@@ -297,7 +308,8 @@ impl Network {
         link.apply_faults(&options);
     }
 
-    /// The connections between two members break: what is under way on them is lost. Returns how much that was.
+    /// Resets the connections between two members in both directions. Returns the number of
+    /// in-flight messages that are dropped.
     pub fn reset(&mut self, one: MemberId, other: MemberId) -> u64 {
         let mut lost = 0;
         for (from, to) in [(one, other), (other, one)] {
@@ -311,7 +323,7 @@ impl Network {
         lost
     }
 
-    /// How it stands with the way from one member to another, for what goes beside the lanes.
+    /// Returns the condition of a link, for simulating peer traffic other than Raft messages.
     pub fn link_status(&mut self, from: MemberId, to: MemberId) -> LinkStatus {
         let options = self.options;
         let (link, _) = self.link(from, to);
@@ -322,22 +334,23 @@ impl Network {
         }
     }
 
-    /// How many messages were given to it on the way from one member to another.
+    /// Returns the number of messages sent from `from` to `to`.
     pub fn sent(&self, from: MemberId, to: MemberId) -> u64 {
         self.links.get(&(from, to)).map_or(0, |link| link.sent)
     }
 
-    /// Whether that way is cut.
+    /// Returns whether the link from `from` to `to` is cut.
     pub fn is_cut(&self, from: MemberId, to: MemberId) -> bool {
         self.links.get(&(from, to)).is_some_and(|link| link.is_cut)
     }
 
-    /// A fault ends; returns what was held back, to be delivered from now on.
+    /// Removes the link faults added under the index `fault`. Returns the buffered messages that
+    /// can now be delivered.
     pub fn end_fault(&mut self, now_ns: u64, fault: usize) -> Vec<Delivery> {
         self.retain_faults(now_ns, |(by, _)| *by != fault)
     }
 
-    /// All faults end.
+    /// Removes all link faults. Returns the buffered messages that can now be delivered.
     pub fn heal(&mut self, now_ns: u64) -> Vec<Delivery> {
         self.retain_faults(now_ns, |_| false)
     }
@@ -384,7 +397,7 @@ impl Network {
 }
 
 impl Link {
-    /// Sums up what is wrong with it.
+    /// Recomputes the link's cut state, delay, loss and bandwidth from its active faults.
     fn apply_faults(&mut self, options: &NetworkOptions) {
         self.is_cut = false;
         self.delay_factor = 1;
@@ -401,7 +414,8 @@ impl Link {
         }
     }
 
-    /// When the last byte of a message of this length is on the wire.
+    /// Reserves bandwidth for a message of `length` bytes and returns the time at which its
+    /// transmission ends.
     fn transmit_end_ns(&mut self, now_ns: u64, length: u64, counts: &mut NetworkCounts) -> u64 {
         if self.bandwidth == 0 {
             return now_ns;
@@ -437,7 +451,8 @@ mod tests {
         }
     }
 
-    /// Sends 200 messages, one a microsecond, and returns (arrival, index), sorted by arrival.
+    /// Sends 200 messages, one per microsecond. Returns their (arrival time, index) pairs in
+    /// arrival order, and the network's counters.
     fn exchange(options: NetworkOptions, kind: MessageType) -> (Vec<(u64, u64)>, NetworkCounts) {
         let mut network = Network::new(5, options);
         let mut arrivals = Vec::new();
@@ -445,7 +460,7 @@ mod tests {
             let sent = network.send(index * 1000, A, B, &message(kind, index));
             for delivery in [sent.first, sent.again].into_iter().flatten() {
                 let at_ns = delivery.at_ns;
-                let arrived = network.arrive(delivery).expect("nothing is cut");
+                let arrived = network.arrive(delivery).unwrap();
                 arrivals.push((at_ns, arrived.index));
             }
         }

@@ -1,7 +1,8 @@
-//! The options of a run: a pure function of its seed.
+//! The configuration of a run, generated deterministically from its seed.
 //!
-//! Swarm testing: whole classes of faults are often absent, so that a rare interplay of the others is not drowned,
-//! and every knob is drawn, mostly small, since the bugs of this field need small numbers.
+//! Generation uses swarm testing: each run omits whole classes of faults, so that they do not mask
+//! rare interactions among the others. Every setting is randomized, with a bias toward small
+//! values, because most bugs in distributed systems show up at small sizes.
 
 use std::time::Duration;
 
@@ -17,138 +18,149 @@ use crate::random::{Purpose, Stream};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// Runs with wall clocks that forget the time, in a million.
+/// The fraction of runs in which wall clocks reset at each process start, in parts per million.
 const CLOCK_RESET_PPM: u32 = 100_000;
 
-/// Runs in which a leader is cut off, in a million.
+/// The fraction of runs in which the leader is partitioned from the other members, in parts per
+/// million.
 const LEADER_ISOLATION_PPM: u32 = 150_000;
 
-/// Runs in which a member's data are altered, in a million.
+/// The fraction of runs in which one member's data is silently corrupted, in parts per million.
 const CORRUPTION_PPM: u32 = 120_000;
 
-/// Runs with a quota that is soon reached, in a million.
+/// The fraction of runs with a storage quota small enough to be reached, in parts per million.
 const QUOTA_PPM: u32 = 140_000;
 
-/// What clients of a standard run aim at, so that in spite of faults they come to twenty operations a second.
+/// The target operations per second in the standard configuration. Faults reduce the achieved rate
+/// to about 20.
 const STANDARD_RATE: u64 = 30;
 
-/// What a run is made of.
+/// A test case: all the inputs that determine a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Case {
-    /// The seed.
+    /// The seed of the run's random streams.
     pub seed: u64,
-    /// What is left to chance, of all that the seed decides during the run.
+    /// The random streams that are enabled during the run. The others return fixed values.
     pub chance: RandomSources,
-    /// What leaders do by themselves; nothing unless a scenario says so.
+    /// The automatic membership and leadership policies. They are off unless a scenario enables
+    /// them.
     pub policies: Policies,
-    /// Everything else.
+    /// The cluster settings, workload and fault schedule.
     pub options: Options,
 }
 
-/// Everything that makes one run different from another, besides its random streams.
+/// The cluster settings, workload and fault schedule of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// Voters: 1, 3 or 5.
+    /// The number of voting members. Random runs use 1, 3 or 5.
     pub members: u64,
     /// The heartbeat interval.
     pub tick: Duration,
-    /// The election timeout in ticks.
+    /// The election timeout, in heartbeat intervals.
     pub election_ticks: u32,
-    /// Whether members ask before they campaign.
+    /// Whether Raft's pre-vote is enabled.
     pub pre_vote: bool,
-    /// How long a request waits at a member.
+    /// The server-side timeout of a client request.
     pub request_timeout: Duration,
-    /// How long load and faults go on.
+    /// The duration of the phase with workload and faults, in nanoseconds. The cluster is healed
+    /// afterward.
     pub safety_ns: u64,
-    /// Whether all members lose power in the end, to see what is left.
+    /// Whether all members lose power at the end of the run, to test durability.
     pub final_power_loss: bool,
-    /// How the clients behave.
+    /// The client workload.
     pub load: Load,
-    /// How the members keep things.
+    /// The members' WAL, checkpoint and batching settings.
     pub storage: StorageOptions,
-    /// How long disks take.
+    /// The disks' latency and fault rates.
     pub disk: DiskOptions,
-    /// The network.
+    /// The network's latency, limits and fault rates.
     pub network: NetworkOptions,
-    /// The clocks.
+    /// The members' clock drift and wall clock behavior.
     pub clocks: ClockOptions,
-    /// What goes wrong.
+    /// The fault schedule.
     pub plan: Vec<Fault>,
-    /// How long a machine stays off that went off by itself, about.
+    /// The approximate downtime of a member that went down without a scheduled restart, in
+    /// nanoseconds.
     pub restart_ns: u64,
-    /// How many bytes databases may grow to beyond an empty one.
+    /// The storage quota, in bytes above the size of an empty database. `None` means that the run
+    /// does not test the quota.
     pub quota_room_bytes: Option<u64>,
-    /// Which data members compare with each other, and when.
+    /// The corruption checks that compare the members' hashes.
     pub comparisons: ComparisonOptions,
-    /// Whether first only a core of the cluster heals, and must work alone, while the rest stays as bad as it can be.
+    /// Whether only a quorum is healed at first. That quorum must make progress while the other
+    /// members stay faulty.
     pub core_first: bool,
-    /// Where the power goes, exactly.
+    /// The disk operation at which the power is cut, for crash-point enumeration.
     pub crash_point: Option<CrashPoint>,
 }
 
-/// A disk operation in whose middle the power goes.
+/// A disk operation during which a member loses power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CrashPoint {
-    /// The member on whose disk it is, by number from 1.
+    /// The number of the member, starting at 1.
     pub member: u64,
-    /// How many operations of that disk come before it.
+    /// The number of operations that the member's disk completes before the power loss.
     pub operation: u64,
-    /// Whether the machines of all other members lose their power at the same moment.
+    /// Whether all other members lose power at the same time.
     pub takes_all: bool,
 }
 
-/// When members compare their data.
+/// The schedule of the corruption checks, which compare the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ComparisonOptions {
-    /// Before each start with data (feature gate InitialCorruptCheck).
+    /// Whether a member that starts with existing data compares it with its peers (feature gate
+    /// `InitialCorruptCheck`).
     pub at_start: bool,
-    /// How often the leader has everything compared; zero is never.
+    /// The interval of the leader's full corruption check. Zero disables the check.
     pub everything: Duration,
-    /// How often the leader has compactions compared.
+    /// The interval at which the leader compares compaction hashes. `None` disables the check.
     pub compactions: Option<Duration>,
 }
 
-/// The clocks.
+/// Settings for the members' simulated clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockOptions {
-    /// Rates of the members' clocks differ from the truth by at most this much, in a million.
+    /// The maximum drift of a member's clock from real time, in parts per million.
     pub rate_ppm: u64,
-    /// Whether wall clocks show the same time whenever a process starts, as where nothing keeps them.
+    /// Whether the wall clock resets to the same time at every process start, as on a machine
+    /// without a real-time clock.
     pub forget: bool,
 }
 
-/// The members' thresholds.
+/// The members' WAL, checkpoint and batching settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageOptions {
-    /// `Config::checkpoint_bytes_min`.
+    /// The minimum WAL growth that triggers a checkpoint (`Config::checkpoint_bytes_min`).
     pub checkpoint_bytes_min: u64,
-    /// `Config::log_bytes_in_memory_max`.
+    /// The size limit of the in-memory Raft log cache (`Config::log_bytes_in_memory_max`).
     pub log_bytes_in_memory_max: usize,
-    /// `Config::append_bytes_max`.
+    /// The size limit of the entries in one Raft append message (`Config::append_bytes_max`).
     pub append_bytes_max: u64,
-    /// The size of a log segment.
+    /// The size of a WAL segment, in bytes.
     pub segment_bytes: u64,
-    /// Whether segments are prepared ahead of their use.
+    /// Whether WAL segments are preallocated.
     pub prepares_segments: bool,
-    /// How many inputs a member may gather before a turn.
+    /// The maximum delay before a member processes an input, in nanoseconds. Inputs that arrive in
+    /// the meantime join the same batch.
     pub turn_ns: u64,
 }
 
-/// The disks' speed.
+/// The latency and fault rates of the simulated disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
-    /// A write into the page cache.
+    /// The latency of a write to the page cache, in nanoseconds.
     pub write_ns: u64,
-    /// A sync.
+    /// The latency of an fsync, in nanoseconds.
     pub sync_ns: u64,
-    /// Syncs that take a hundred times as long, in a million.
+    /// The probability that an fsync stalls for 100 times its usual latency, in parts per million.
     pub stall_ppm: u32,
-    /// Sectors that a power loss leaves half written, in a million of those that it takes.
+    /// The probability that a sector lost in a power loss is torn (partly written), in parts per
+    /// million.
     pub torn_ppm: u32,
 }
 
 impl Case {
-    /// A run in which everything is left to chance that can be.
+    /// Creates a case with all random streams enabled and the default policies.
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
             seed,
@@ -160,7 +172,7 @@ impl Case {
 }
 
 impl Options {
-    /// The options of a seed, with faults.
+    /// Generates random options from `seed`, including a fault schedule.
     pub fn sample(seed: u64) -> Self {
         let mut options = Self::sample_without_faults(seed);
         options.plan_swarm(seed);
@@ -170,8 +182,8 @@ impl Options {
         options
     }
 
-    /// The options of a seed for a cluster as people run it: three members with etcd's timers and twenty operations a
-    /// second, with faults. What the simulator's speed is measured with.
+    /// Generates the standard configuration, which is used to benchmark the simulator: three
+    /// members, etcd's default timeouts, about 20 operations per second, and random faults.
     pub fn sample_standard(seed: u64) -> Self {
         let mut options = Self::sample_without_faults(seed);
         options.members = 3;
@@ -186,7 +198,7 @@ impl Options {
         options
     }
 
-    /// The options of a seed, without faults.
+    /// Generates random options from `seed`, with an empty fault schedule.
     pub fn sample_without_faults(seed: u64) -> Self {
         let stream = &mut Stream::new(seed, Purpose::Options, 0);
         let members = *stream.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
@@ -199,7 +211,8 @@ impl Options {
             election_ticks,
             pre_vote: !stream.chance(150_000),
             request_timeout: Duration::from_nanos(2 * SECOND + 2 * election_ns),
-            // Beyond some elections a run only gets longer: its heartbeats cost the most.
+            // Cap the duration at 40 election timeouts. A longer run mostly adds heartbeats, which
+            // dominate the cost.
             safety_ns: (*stream.pick(&[2, 3, 4, 6, 12]) * SECOND)
                 .clamp(6 * election_ns, 40 * election_ns),
             final_power_loss: stream.chance(300_000),
@@ -220,18 +233,19 @@ impl Options {
         }
     }
 
-    /// Adds random faults for the time of the run.
+    /// Adds faults from a random subset of the fault kinds (swarm testing), spread over the run.
     pub fn plan_swarm(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 0);
         if stream.chance(80_000) {
-            return; // Some runs go well.
+            return; // Some runs get no random faults.
         }
         let swarm = Swarm::sample(stream, self.election().as_nanos() as u64);
         self.plan
             .extend(swarm.plan(stream, self.members, self.safety_ns));
     }
 
-    /// In some runs a leader is cut off for so long that the others elect another one, while clients go on asking it.
+    /// In some runs, isolates the leader until the other members can elect a new one, while clients
+    /// keep sending it requests.
     fn plan_leader_isolation(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 1);
         if self.members < 3 || !stream.chance(LEADER_ISOLATION_PPM) {
@@ -251,7 +265,7 @@ impl Options {
         });
     }
 
-    /// In some runs databases are full after a while.
+    /// In some runs, sets a storage quota that the workload will exhaust.
     fn sample_quota(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Operator, 0);
         if !stream.chance(QUOTA_PPM) {
@@ -259,12 +273,14 @@ impl Options {
         }
         self.quota_room_bytes = Some(*stream.pick(&[10_000, 16_000, 30_000]));
         for group in &mut self.load.groups {
-            // What only its owner deletes must leave room.
+            // Keep values small, so that keys that only their own client deletes cannot fill the
+            // quota.
             group.value_bytes_max = group.value_bytes_max.min(700);
         }
     }
 
-    /// In some runs the data of a member are altered, and an operator looks for it.
+    /// In some runs, silently corrupts one member's data and chooses how the corruption is to be
+    /// detected.
     fn plan_corruption(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Compare, 2);
         if self.members < 3 || !stream.chance(CORRUPTION_PPM) {
@@ -280,10 +296,11 @@ impl Options {
             from: Trigger::At(from_ns),
             until: Trigger::At(0),
         });
-        // An image comes early.
+        // The corruption is injected into a checkpoint, so trigger one early.
         self.storage.checkpoint_bytes_min = *stream.pick(&[500, 2_000]);
         let interval = Duration::from_millis(*stream.pick(&[300, 2000]));
-        // No alarm tells of a member that does not start.
+        // Enable only one kind of check: a member that fails the startup check does not start, and
+        // so raises no alarm.
         let detection = stream.below(4);
         self.comparisons.at_start = detection == 3;
         match detection {
@@ -293,7 +310,7 @@ impl Options {
         }
     }
 
-    /// Whether nothing goes wrong while clients act, and leadership at most is handed over.
+    /// Returns whether the workload runs without faults, other than leadership transfers.
     pub(crate) fn is_fault_free(&self) -> bool {
         let NetworkOptions {
             loss_ppm,
@@ -310,7 +327,7 @@ impl Options {
             && self.plan.iter().all(is_transfer)
     }
 
-    /// The election timeout.
+    /// Returns the election timeout.
     pub fn election(&self) -> Duration {
         self.tick * self.election_ticks
     }
@@ -320,7 +337,7 @@ impl StorageOptions {
     fn sample(seed: u64, stream: &mut Stream) -> Self {
         let appends = &mut Stream::new(seed, Purpose::Options, 1);
         Self {
-            // Entries that travel one by one are acknowledged one by one.
+            // A small limit sends entries one at a time, so that each is acknowledged separately.
             append_bytes_max: *appends.pick(&[APPEND_BYTES_MAX, APPEND_BYTES_MAX, 0, 300]),
             checkpoint_bytes_min: *stream.pick(&[500, 2_000, 20_000, 1 << 40]),
             log_bytes_in_memory_max: *stream.pick(&[0, 1_000, 10_000, 1 << 30]),
@@ -332,7 +349,7 @@ impl StorageOptions {
 }
 
 impl ComparisonOptions {
-    /// Nothing is compared.
+    /// Disables all corruption checks.
     pub const NEVER: Self = Self {
         at_start: false,
         everything: Duration::ZERO,

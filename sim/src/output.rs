@@ -1,13 +1,13 @@
-//! What the program prints.
+//! Helpers for formatting and printing text output.
 
 use std::io::Write as _;
 
-/// A line on stdout, unless it is closed.
+/// Prints a line to stdout and ignores write errors, such as a closed pipe.
 pub(crate) fn emit(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// A number with thousands separators.
+/// Formats a number with thousands separators.
 pub(crate) fn number(number: u64) -> String {
     match number {
         ..1000 => number.to_string(),
@@ -15,7 +15,7 @@ pub(crate) fn number(number: u64) -> String {
     }
 }
 
-/// A number and a noun with a regular plural, such as "1 seed" or "2,000 seeds".
+/// Formats a number and a noun with a regular plural, such as "1 seed" or "2,000 seeds".
 pub(crate) fn count(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", number(count))

@@ -1,17 +1,19 @@
-//! Points of interest: things that must happen sometimes, or the runs prove nothing about them.
+//! Coverage points ("sometimes" assertions): situations that some runs must reach, or the runs
+//! prove nothing about them.
 //!
-//! A point is a name for something that the world counts. A scenario names those that its seeds must reach.
+//! Each point is the public name of one simulator counter. A scenario lists the points that at
+//! least one of its seeds must reach.
 
 use std::collections::BTreeMap;
 
-/// Something worth reaching.
+/// A coverage point: a situation that the simulator counts and a scenario can require.
 #[derive(Clone, Copy, Debug)]
 pub struct Point {
-    /// How scenarios name it.
+    /// The point's name in scenario files.
     pub name: &'static str,
-    /// What has happened then.
+    /// A description of the situation, for reports.
     pub meaning: &'static str,
-    /// What the world counts it under.
+    /// The key of the simulator counter that tracks this point.
     pub count: &'static str,
 }
 
@@ -23,7 +25,7 @@ const fn point(name: &'static str, count: &'static str, meaning: &'static str) -
     }
 }
 
-/// Every point.
+/// All coverage points.
 pub const POINTS: &[Point] = &[
     point("leader.elected", "leader elected", "a member became leader"),
     point(
@@ -428,7 +430,7 @@ pub const POINTS: &[Point] = &[
     ),
 ];
 
-/// How often each point was reached, by its name.
+/// Returns the name and hit count of every coverage point, given a run's counters.
 pub fn reached(counts: &BTreeMap<&'static str, u64>) -> impl Iterator<Item = (&'static str, u64)> {
     POINTS.iter().map(|point| {
         let count = counts.get(point.count).copied();

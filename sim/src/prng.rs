@@ -1,50 +1,53 @@
-//! Draws as what they are: a pure function of seed, purpose, node and counter.
+//! A counter-based pseudorandom number generator: each value is a pure function of seed, purpose,
+//! node and counter.
 
-/// What a stream is drawn for.
+/// The part of the simulation that a random stream drives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Purpose {
-    /// The options of a run.
+    /// Generating the run's options.
     Options = 1,
-    /// Which unsynced sectors and names survive.
+    /// Choosing which unsynced sectors and directory entries survive a power loss, and which
+    /// sectors get corrupted.
     Disk,
-    /// How long disk work takes and where power is cut.
+    /// Disk latency and other delays on a machine.
     DiskTiming,
-    /// Loss, delay and duplication of messages.
+    /// Message loss, delay and duplication.
     Network,
-    /// What goes wrong and when.
+    /// Choices that a fault makes when it is injected, such as its target.
     Faults,
-    /// What a client does.
+    /// A client's operations and think times.
     Client,
-    /// The rate and offset of a clock.
+    /// A clock's drift and offset.
     Clock,
-    /// The seed of a node.
+    /// Seeding a Raft node.
     Node,
-    /// Which audits are made when.
+    /// Scheduling the expensive checks that run only occasionally.
     Audit,
-    /// What the clients of a run do.
+    /// Generating the run's workload.
     Load,
-    /// What will go wrong, drawn before the run.
+    /// Generating the fault plan, before the run starts.
     Plan,
-    /// How long a machine stays off.
+    /// A machine's downtime before it restarts.
     Restart,
-    /// Which members heal first.
+    /// Choosing which members heal first.
     Heal,
-    /// What a scenario leaves to the seed.
+    /// Choosing the values that a scenario leaves unspecified.
     Scenario,
-    /// How members ask each other for hashes, and what is altered on one of them.
+    /// Corruption check settings, and the delay and loss of their hash requests.
     Compare,
-    /// What an operator does about alarms.
+    /// The simulated operator's handling of alarms.
     Operator,
-    /// Where the ids of a process's requests begin.
+    /// Choosing the first request ID of a process.
     RequestIds,
-    /// How long clients take to have a backup.
+    /// The time that a client takes to download a backup.
     Backup,
-    /// What a user's test leaves open.
+    /// Random choices in a test written by a user of this crate.
     Test,
 }
 
-/// A bijection of 64 bits in which every input bit reaches every output bit (Stafford's mix 13).
+/// Mixes 64 bits with Stafford's Mix13, a bijection in which every input bit affects every output
+/// bit.
 pub fn mix(mut word: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -63,7 +66,7 @@ pub(crate) fn sample(stream_key: u64, counter: u64) -> u64 {
     mix(stream_key.wrapping_add(counter.wrapping_mul(GOLDEN_GAMMA)))
 }
 
-/// The draw of this number, from 1, of the stream of a purpose and a node.
+/// Returns the value at the 1-based position `counter` in the stream for `purpose` and `node`.
 pub(crate) fn sample_at(seed: u64, purpose: u64, node: u64, counter: u64) -> u64 {
     sample(stream_key(seed, purpose, node), counter)
 }

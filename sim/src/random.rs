@@ -1,30 +1,31 @@
-//! Randomness in keyed streams: every draw is a hash of (seed, purpose, node, counter).
+//! Independent random streams: each value is a hash of (seed, purpose, node, counter).
 //!
-//! A new draw in one place must not shift the draws of another, or every change would turn every seed into a
-//! different run. So there is no generator that all share: each use has its own [`Stream`], named by its
-//! [`Purpose`] and, where it applies, by a node or client.
+//! With one shared generator, adding a random choice anywhere would shift all later values and turn
+//! every seed into a different run. Each use therefore has its own [`Stream`], keyed by a
+//! [`Purpose`] and, where it applies, a node or client.
 
 pub use crate::prng::{Purpose, mix};
 
 use crate::decisions;
 use crate::prng::{sample, stream_key};
 
-/// One stream of draws.
+/// A deterministic stream of pseudorandom numbers.
 #[derive(Clone, Debug)]
 pub struct Stream {
     key: u64,
     counter: u64,
-    /// Its number in the record of the run; 0 if there is none.
+    /// The stream's ID in the decision recorder, or 0 if the run is not being recorded.
     recorder_id: u32,
-    /// Whether nothing is left to chance here.
+    /// Whether randomness is disabled for this stream, so that it always yields `FIXED_VALUE`.
     is_fixed: bool,
 }
 
-/// What every draw of a plain stream is: a number from the middle, no chance that is less than even, no long tail.
+/// The value that a stream yields when its randomness is disabled. It selects the midpoint of a
+/// range, fails every probability below 50% and avoids the long tail of delays.
 const FIXED_VALUE: u64 = 1 << 63;
 
 impl Stream {
-    /// The stream of `purpose` for `node` (0 where there is none) in the run of `seed`.
+    /// Creates the stream for `purpose` and `node`. Pass 0 as `node` if no node applies.
     pub fn new(seed: u64, purpose: Purpose, node: u64) -> Self {
         Self {
             key: stream_key(seed, purpose as u64, node),
@@ -34,7 +35,7 @@ impl Stream {
         }
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.counter += 1;
         let value = match self.is_fixed {
@@ -47,29 +48,30 @@ impl Stream {
         decisions::on_sample(self.recorder_id, self.counter, value)
     }
 
-    /// A number below `limit`, which is not 0.
+    /// Returns a uniform random number in `0..limit`. `limit` must be positive.
     pub fn below(&mut self, limit: u64) -> u64 {
-        assert!(limit > 0, "a draw needs something to choose from");
+        assert!(limit > 0, "cannot sample from an empty range");
         ((u128::from(self.next_u64()) * u128::from(limit)) >> 64) as u64
     }
 
-    /// A number from `first` to `last`, both included.
+    /// Returns a uniform random number in `first..=last`.
     pub fn between(&mut self, first: u64, last: u64) -> u64 {
         assert!(first <= last, "{first} to {last} is empty");
         first + self.below(last - first + 1)
     }
 
-    /// True with a probability of `ppm` in a million.
+    /// Returns `true` with a probability of `ppm` parts per million.
     pub fn chance(&mut self, ppm: u32) -> bool {
         self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// One of `choices`.
+    /// Returns a random element of `choices`.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.below(choices.len() as u64) as usize]
     }
 
-    /// About `mean`, at most 16 times as much: most draws are small, some are long.
+    /// Samples a long-tailed distribution whose mean is roughly `mean`. Most values are small, and
+    /// none exceeds 16 times `mean`.
     pub fn with_tail(&mut self, mean: u64) -> u64 {
         let doublings = self.next_u64().trailing_ones().min(4);
         let scale = mean.max(2) << doublings;

@@ -1,4 +1,4 @@
-//! What a set of runs came to, for people.
+//! Aggregates the results of a batch, checks its coverage, and prints the text summary.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,37 +16,38 @@ use crate::batch::{Batch, FinishedRun};
 use crate::case_source::CaseSource;
 use crate::output::{count, emit, list, number};
 
-/// From so many random seeds on, a property without a single fact and a fault that was never injected are failures.
+/// With at least this many random seeds, a batch fails if any property was never checked or any
+/// kind of fault was never injected.
 const COVERAGE_SEEDS_MIN: u64 = 200;
 
-/// The sum over all runs of a batch.
+/// The aggregated results of a batch.
 pub(crate) struct Report<'a> {
     batch: &'a Batch<'a>,
-    /// One for each subject.
+    /// One summary per case source, in the order of `Batch::sources`.
     summaries: Vec<Summary>,
 }
 
-/// The sum over the seeds of one subject.
+/// The totals over all seeds of one case source.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) seeds: u64,
     pub(crate) events: u64,
     pub(crate) simulated_ns: u64,
     pub(crate) wall: Duration,
-    /// For how long its runs had a core.
+    /// The total CPU time of the runs.
     pub(crate) cpu_time: Duration,
     pub(crate) facts: Facts,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The seeds that failed.
     pub(crate) failures: BTreeSet<u64>,
-    /// What was expected of all seeds together and is not so.
+    /// The coverage expectations that no seed met.
     pub(crate) unmet: Vec<String>,
-    /// Whether that says nothing, since it is expected of more seeds than these.
+    /// Whether too few seeds ran for `unmet` to fail the batch.
     pub(crate) has_few_seeds: bool,
 }
 
 impl Summary {
-    /// Whether everything held, and was looked at as far as so many seeds can do it.
+    /// Returns whether every seed passed and the coverage expectations, if enforced, were met.
     pub(crate) fn passed(&self) -> bool {
         self.failures.is_empty() && (self.unmet.is_empty() || self.has_few_seeds)
     }
@@ -77,7 +78,7 @@ impl Summary {
         }
     }
 
-    /// Faults injected, by kind.
+    /// Returns the number of injected faults of each kind.
     pub(crate) fn faults(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let count = |kind: &&str| self.counts.get(kind).copied().unwrap_or_default();
         let kinds = KINDS.iter().chain([&ALTERED, &LOST_QUORUM]);
@@ -92,7 +93,7 @@ impl Summary {
         self.faults().map(|(_, count)| count).sum()
     }
 
-    /// The number of injected faults, with the most frequent kinds.
+    /// Formats the number of injected faults and the most frequent kinds.
     fn describe_faults(&self) -> String {
         let mut kinds: Vec<_> = self.faults().filter(|(_, count)| *count > 0).collect();
         kinds.sort_by_key(|(_, count)| Reverse(*count));
@@ -106,7 +107,8 @@ impl Summary {
         }
     }
 
-    /// What was expected of random runs and is not so.
+    /// Lists the properties that the random runs never checked and the faults that they never
+    /// injected.
     fn random_coverage_gaps(&self) -> Vec<String> {
         if self.seeds < COVERAGE_SEEDS_MIN {
             return Vec::new();
@@ -122,7 +124,7 @@ impl Summary {
 }
 
 impl<'a> Report<'a> {
-    /// The sum over no runs.
+    /// Creates an empty report for `batch`.
     pub(crate) fn new(batch: &'a Batch<'a>) -> Self {
         let summary = |_| Summary {
             facts: Facts::new(),
@@ -134,7 +136,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Adds a run.
+    /// Adds a finished run to the totals.
     pub(crate) fn add(&mut self, finished: FinishedRun) {
         let seeds = self.batch.seeds_of(finished.source);
         let seeds = seeds.end - seeds.start;
@@ -143,7 +145,7 @@ impl<'a> Report<'a> {
         if summary.seeds < seeds {
             return;
         }
-        // Only all seeds together can be asked for what they should have come to.
+        // Coverage applies to the whole seed range, so check it only after the last seed.
         summary.unmet = match &self.batch.sources[finished.source] {
             CaseSource::Random => summary.random_coverage_gaps(),
             CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
@@ -158,12 +160,12 @@ impl<'a> Report<'a> {
         };
     }
 
-    /// Whether everything held, and was looked at.
+    /// Returns whether every seed passed and all enforced coverage expectations were met.
     pub(crate) fn passed(&self) -> bool {
         self.summaries.iter().all(Summary::passed)
     }
 
-    /// Each subject with its sum.
+    /// Calls `visit` with each case source and its summary.
     pub(crate) fn each_summary(&self, mut visit: impl FnMut(&CaseSource, &Summary)) {
         for (source, summary) in self.batch.sources.iter().zip(&self.summaries) {
             visit(source, summary);
@@ -292,8 +294,8 @@ impl<'a> Report<'a> {
         self.print_gaps(false);
     }
 
-    /// Prints the required cases that no seed reached: those that are tolerated because there
-    /// were few seeds, or those that fail the batch.
+    /// Prints the coverage expectations that no seed met. With `tolerated`, prints the gaps that
+    /// are allowed because few seeds ran; otherwise, prints the gaps that fail the batch.
     pub(crate) fn print_gaps(&self, tolerated: bool) {
         for (index, summary) in self.summaries.iter().enumerate() {
             if summary.has_few_seeds != tolerated {
@@ -307,7 +309,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The command that reruns the first subject that missed a required case, if one did.
+    /// Returns the command that reruns the first case source that did not pass, if any.
     pub(crate) fn rerun_command(&self) -> Option<String> {
         let index = self.summaries.iter().position(|it| !it.passed())?;
         let Range { start, end } = self.batch.seeds_of(index);
@@ -338,10 +340,11 @@ mod tests {
 
     use super::*;
 
-    /// Runs in which nothing happened.
+    /// Returns whether a batch passes if none of its `seeds` runs reaches the scenario's required
+    /// coverage point.
     fn passes_without_coverage(seeds: u64) -> bool {
         let text = "# Nothing happens.\nformat = 1\nname = \"dull\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n[expect]\nsometimes = [\"leader.changed\"]\n";
-        let scenario = Scenario::parse("dull.toml", text).expect("a scenario");
+        let scenario = Scenario::parse("dull.toml", text).unwrap();
         let batch = Batch {
             sources: &[CaseSource::Scenario(Box::new(scenario))],
             seeds: 0..seeds,
@@ -370,7 +373,10 @@ mod tests {
         }
         let mut unmet = 0;
         report.each_summary(|_, summary| unmet += summary.unmet.len());
-        assert_eq!(unmet, 1, "it is told in any case");
+        assert_eq!(
+            unmet, 1,
+            "the coverage gap is reported for any number of seeds"
+        );
         report.passed()
     }
 

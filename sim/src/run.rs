@@ -1,4 +1,5 @@
-//! Running seeds: one after the other, each in its own world, a panic being one of the ways in which a seed fails.
+//! Runs one seed in a new simulated world and reports the result. A panic is caught and reported as
+//! a failure of that seed.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -16,68 +17,68 @@ use crate::scenario::Scenario;
 use crate::trace::TraceHash;
 use crate::world::World;
 
-/// So many words of a message tell in which way a property was broken.
+/// The number of words from a failure's message that form its signature.
 const SIGNATURE_WORDS: usize = 5;
-/// What a panic counts as, in the place of a property.
+/// The value of [`Failure::checker`] for a panic.
 pub const PANICKED: &str = "panic";
-/// Likewise, an assertion of a user's test.
+/// The value of [`Failure::checker`] for a failed assertion in a user's test.
 pub const ASSERTED: &str = "assertion";
 
 thread_local! {
-    /// What a panic on this thread said, while one is waited for.
+    /// Receives the message of a panic on this thread. `None` while no panic is being captured.
     static PANIC: RefCell<Option<PanicCapture>> = const { RefCell::new(None) };
 }
 
 #[derive(Default)]
 struct PanicCapture {
     text: String,
-    /// Whether other hooks are left out.
+    /// Whether to skip the previous panic hook, which would print the message.
     is_quiet: bool,
 }
 
-/// A panic that was caught.
+/// A caught panic.
 pub(crate) struct Panic {
-    /// What it said, after a line with its place.
+    /// A line with the source location, followed by the panic message.
     pub(crate) message: String,
-    /// What it carried.
+    /// The payload returned by `catch_unwind`.
     pub(crate) payload: Box<dyn Any + Send>,
 }
 
-/// What a seed came to.
+/// The result of running one seed.
 #[derive(Clone, Debug)]
 pub struct SeedReport {
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// The hash of its trace; `None` when it panicked.
+    /// The trace hash, or `None` if the run panicked.
     pub hash: Option<TraceHash>,
-    /// Events in it.
+    /// The number of simulated events.
     pub events: u64,
-    /// Simulated time.
+    /// The simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
-    /// Facts compared.
+    /// The number of checks made per property.
     pub facts: Facts,
-    /// Faults and other happenings, by kind.
+    /// Counters of injected faults and other notable events, by name.
     pub counts: BTreeMap<&'static str, u64>,
-    /// What was wrong, if something was.
+    /// The failure, or `None` if the run passed.
     pub failure: Option<Failure>,
 }
 
-/// Why a seed failed.
+/// The reason why a seed failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The property that does not hold, or `panic`.
+    /// The ID of the violated property, [`PANICKED`] or [`ASSERTED`].
     pub checker: String,
-    /// What was seen.
+    /// A description of the observed violation.
     pub message: String,
 }
 
 impl Failure {
-    /// The violated property, or `None` for a panic or a failed assertion.
+    /// Returns the violated property, or `None` for a panic or a failed assertion.
     pub fn property(&self) -> Option<&'static Property> {
         Property::find(&self.checker)
     }
 
-    /// The usual name of the anomaly, such as "Stale read".
+    /// Returns the usual name of the anomaly, such as "Stale read".
     pub fn anomaly(&self) -> &str {
         match &*self.checker {
             PANICKED => "Panic",
@@ -86,18 +87,19 @@ impl Failure {
         }
     }
 
-    /// The way in which the property was broken: what was said, without the members and numbers that it names. Two
-    /// failures with the same property and way are taken for the same.
+    /// Returns a signature that identifies the failure across runs: the first words of the message,
+    /// without member names and numbers. For a panic or a failed assertion, the signature is the
+    /// source location.
     pub fn signature(&self) -> String {
         if [PANICKED, ASSERTED].contains(&&*self.checker) {
-            // `panicked at core/src/node/mod.rs:1:2: what was said`
+            // The message looks like `panicked at core/src/node/mod.rs:1:2: text`.
             let mut words = self.message.split_whitespace();
             return words
                 .find(|word| word.contains(".rs:"))
                 .unwrap_or("")
                 .to_owned();
         }
-        // What is quoted is told in brackets of some kind.
+        // Drop all bracketed text, which quotes data specific to the run.
         let mut depth = 0_usize;
         let mut unbracketed = String::new();
         for character in self.message.chars() {
@@ -122,7 +124,7 @@ impl Failure {
         words.collect::<Vec<_>>().join(" ")
     }
 
-    /// Whether the other one is the same property broken in the same way.
+    /// Returns whether both failures have the same property and the same signature.
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self.checker == other.checker && self.signature() == other.signature()
     }
@@ -134,7 +136,8 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Keeps panics of seeds quiet: they are told by the report of their seed. Call it before the first seed.
+/// Installs a panic hook that captures panics during a run, so that they appear in the seed's
+/// report instead of on stderr. Call this before running the first seed.
 pub fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -153,7 +156,8 @@ pub fn catch_panics() {
     });
 }
 
-/// Does something that may panic. A quiet panic is not printed, if [`catch_panics`] was called.
+/// Calls `run` and catches a panic. With `is_quiet`, the panic is not printed, provided that
+/// [`catch_panics`] was called.
 pub(crate) fn with_panic_capture<T>(is_quiet: bool, run: impl FnOnce() -> T) -> Result<T, Panic> {
     start_panic_capture(is_quiet);
     let result = panic::catch_unwind(AssertUnwindSafe(run));
@@ -161,33 +165,34 @@ pub(crate) fn with_panic_capture<T>(is_quiet: bool, run: impl FnOnce() -> T) -> 
     result.map_err(|payload| Panic { message, payload })
 }
 
-/// From now on, what a panic on this thread says is kept.
+/// Starts capturing the message of any panic on this thread.
 pub(crate) fn start_panic_capture(is_quiet: bool) {
     let text = String::new();
     PANIC.set(Some(PanicCapture { text, is_quiet }));
 }
 
-/// What was said since then.
+/// Stops capturing and returns the panic message, which is empty if there was no panic.
 pub(crate) fn take_panic_message() -> String {
     PANIC.take().unwrap_or_default().text
 }
 
-/// Runs a seed with the options that it draws.
+/// Runs `seed` with random options generated from it. With `verbose`, prints the trace.
 pub fn run_seed(seed: u64, verbose: bool) -> SeedReport {
     run_options(seed, Options::sample(seed), verbose)
 }
 
-/// Runs a seed of a scenario.
+/// Runs one seed of `scenario`. With `verbose`, prints the trace.
 pub fn run_scenario(scenario: &Scenario, seed: u64, verbose: bool) -> SeedReport {
     run_at_most(scenario.case(seed), verbose, u64::MAX)
 }
 
-/// Runs a seed with these options.
+/// Runs `seed` with the given options. With `verbose`, prints the trace.
 pub fn run_options(seed: u64, options: Options, verbose: bool) -> SeedReport {
     run_at_most(Case::new(seed, options), verbose, u64::MAX)
 }
 
-/// Runs a case. The run ends when it has had so many events, and holds then as far as is known.
+/// Runs `case` for at most `events_max` events. A run that reaches the limit without a violation
+/// counts as passed.
 pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
     let Case {
         seed,
@@ -221,7 +226,7 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
     }
 }
 
-/// Does something that may break a property, or panic.
+/// Calls `run` and converts a property violation or a panic into a [`Failure`].
 pub(crate) fn failure_of(run: impl FnOnce() -> Option<Violation>) -> Option<Failure> {
     let (checker, message) = match with_panic_capture(true, run) {
         Ok(violation) => violation.map(|it| (it.property, it.detail))?,
@@ -233,7 +238,7 @@ pub(crate) fn failure_of(run: impl FnOnce() -> Option<Violation>) -> Option<Fail
     })
 }
 
-/// A failure's text, not longer than a screen.
+/// Truncates a failure's message to about one screen.
 fn truncate_message(text: &str) -> String {
     const CHARACTERS_MAX: usize = 1500;
     match text.char_indices().nth(CHARACTERS_MAX) {

@@ -11,7 +11,7 @@ use crate::report::{Report, Summary};
 /// The width at which lists wrap.
 const WIDTH: usize = 118;
 
-/// Prints the counts of each subject, and one row per scenario.
+/// Prints the counts for each case source, followed by a table with one row per scenario.
 pub(crate) fn print(report: &Report<'_>) {
     let mut has_scenarios = false;
     report.each_summary(|source, summary| match source.scenario() {
@@ -101,7 +101,8 @@ fn print_scenario_table(report: &Report<'_>) {
     });
 }
 
-/// Names with numbers, under a title, in lines that are not too long.
+/// Prints `title` and a comma-separated list of names with counts, wrapped at `WIDTH`. Prints
+/// nothing for an empty list.
 fn print_list<'n>(title: &str, items: impl Iterator<Item = (&'n str, u64)>) {
     let mut line = format!("  {title:<10}");
     let indent = line.len();

@@ -1,6 +1,8 @@
-//! The trace of a run: a rolling 128-bit hash over every event, and, when asked for, a readable line for each.
+//! The trace of a run: a rolling 128-bit hash of all events and, optionally, a human-readable line
+//! per event.
 //!
-//! Two runs of one seed must have the same hash; where they differ, the lines show the first event that does.
+//! Two runs of the same seed must have the same hash. If they do not, the lines show the first
+//! differing event.
 
 use std::fmt;
 use std::io::Write as _;
@@ -8,7 +10,7 @@ use std::io::Write as _;
 use crate::random::mix;
 use crate::record;
 
-/// How to read a readable trace.
+/// The legend and column headings that precede a printed trace.
 pub const LEGEND: &str = "\
 Trace columns: simulated time, event number, member, event, details.
   step            The member processes the inputs that it has received. Details: its Raft state afterward.
@@ -17,9 +19,9 @@ Trace columns: simulated time, event number, member, event, details.
   fault starts    The number in the details is that of the fault in the schedule above.
     seconds   event  at   what                    details";
 
-/// A line of a readable trace: at which member, what, and details.
+/// Formats the member, event and details columns of a trace line.
 pub fn line(member: &str, event: impl fmt::Display, details: impl fmt::Display) -> String {
-    // Only then does a width apply.
+    // Convert to a `String` first, because most `Display` implementations ignore the column width.
     let event = event.to_string();
     format!("{member:<4} {event:<23} {details}")
 }
@@ -28,15 +30,15 @@ pub fn line(member: &str, event: impl fmt::Display, details: impl fmt::Display) 
 #[derive(Debug)]
 pub struct Trace {
     hash: u128,
-    /// Events so far.
+    /// The number of events so far.
     events: u64,
-    /// Whether lines are printed.
+    /// Whether each event is printed to stdout.
     verbose: bool,
-    /// Whether the run is recorded.
+    /// Whether each event's line is added to the recording of the run.
     recorded: bool,
 }
 
-/// What a run's trace came to.
+/// The hash of all events in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceHash(pub u128);
 
@@ -47,7 +49,7 @@ impl fmt::Display for TraceHash {
 }
 
 impl Trace {
-    /// An empty trace; a verbose one prints its lines to stdout.
+    /// Creates an empty trace. A verbose trace prints each event to stdout.
     pub fn new(verbose: bool) -> Self {
         Self {
             hash: 0x6a09_e667_f3bc_c908_b2fb_1366_ea95_7d3e,
@@ -57,7 +59,8 @@ impl Trace {
         }
     }
 
-    /// Notes an event. `words` and `bytes` are all that matters of it, `line` is for people.
+    /// Adds an event. The hash covers `time_ns`, `words` and `bytes`, which must describe the event
+    /// completely. `line` is called only if the trace is printed or recorded.
     pub fn event<L: fmt::Display>(
         &mut self,
         time_ns: u64,
@@ -80,7 +83,8 @@ impl Trace {
         }
         if self.verbose {
             let (seconds, micros) = (time_ns / 1_000_000_000, time_ns / 1000 % 1_000_000);
-            // A reader that has seen enough closes the pipe; the run goes on without it.
+            // Ignore write errors, so that the run continues if a reader such as `head` closes the
+            // pipe.
             let _ = writeln!(
                 std::io::stdout(),
                 "{seconds:4}.{micros:06} {:>7}  {}",
@@ -90,7 +94,7 @@ impl Trace {
         }
     }
 
-    /// Adds bytes to the current event.
+    /// Adds `bytes` to the hash as part of the current event.
     pub fn absorb_bytes(&mut self, bytes: &[u8]) {
         self.absorb(bytes.len() as u64);
         for chunk in bytes.chunks(8) {
@@ -100,22 +104,22 @@ impl Trace {
         }
     }
 
-    /// What it has come to.
+    /// Returns the hash of all events so far.
     pub fn hash(&self) -> TraceHash {
         TraceHash(self.hash)
     }
 
-    /// How many events there were.
+    /// Returns the number of events so far.
     pub fn events(&self) -> u64 {
         self.events
     }
 
-    /// Whether lines are printed.
+    /// Returns whether each event is printed to stdout.
     pub fn is_verbose(&self) -> bool {
         self.verbose
     }
 
-    /// Whether the run is recorded.
+    /// Returns whether each event's line is added to the recording of the run.
     pub(crate) fn is_recorded(&self) -> bool {
         self.recorded
     }

@@ -1,9 +1,10 @@
-//! Numbers with units, as scenarios write them and as a run takes them; fixed, or left to the seed.
+//! Parses, validates and formats the numeric values in scenario files: counts, durations, sizes and
+//! fractions.
 
 const MICROSECOND: i64 = 1_000;
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1_000_000_000;
-/// No duration of a scenario is longer.
+/// The maximum duration in a scenario, in nanoseconds (7 days).
 const DURATION_MAX: i64 = 7 * 24 * 3600 * SECOND;
 
 const DURATIONS: &[(&str, i64)] = &[
@@ -22,40 +23,40 @@ const SIZES: &[(&str, i64)] = &[
     ("MiB", 1 << 20),
 ];
 
-/// What a number counts, and what it may be.
+/// The unit and valid range of a numeric scenario value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
-    /// A whole number from the first to the second.
+    /// An integer in the inclusive range `(min, max)`.
     Count(i64, i64),
-    /// `"250ms"`; nanoseconds, at least this many.
+    /// A duration such as `"250ms"`, stored in nanoseconds. The field is the minimum.
     Duration(i64),
-    /// `"-1h"`; nanoseconds.
+    /// A duration that may be negative, such as `"-1h"`, stored in nanoseconds.
     SignedDuration,
-    /// `"3s"`; whole seconds, from the first to the second.
+    /// A duration such as `"3s"`, stored in whole seconds, in the inclusive range `(min, max)`.
     Seconds(i64, i64),
-    /// `"64KiB"` or a number of bytes, from the first to the second.
+    /// A size such as `"64KiB"` or `4096`, stored in bytes, in the inclusive range `(min, max)`.
     Bytes(i64, i64),
-    /// `0.25`, from 0 to 1; parts of a million.
+    /// A fraction from 0 to 1, stored in parts per million.
     Fraction,
-    /// The same, up to 0.2: how far the rate of a clock may be off.
+    /// A clock's maximum drift as a fraction from 0 to 0.2, stored in parts per million.
     Drift,
-    /// `1.05`, how many times as fast, from 0.5 to 2; parts of a million.
+    /// A speed factor from 0.5 to 2, stored in parts per million.
     Rate,
 }
 
-/// A number that is fixed or drawn.
+/// A scenario value that is either fixed or chosen from the seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Number {
-    /// This one.
+    /// A constant.
     Fixed(i64),
-    /// One from the first to the last, both included.
+    /// A random value in the inclusive range `(min, max)`.
     Between(i64, i64),
-    /// One of these.
+    /// A random choice from a list.
     OneOf(Vec<i64>),
 }
 
 impl Number {
-    /// The smallest that it can be.
+    /// Returns the smallest possible value.
     pub(crate) fn min(&self) -> i64 {
         match self {
             Self::Fixed(number) => *number,
@@ -64,7 +65,7 @@ impl Number {
         }
     }
 
-    /// The largest that it can be.
+    /// Returns the largest possible value.
     pub(crate) fn max(&self) -> i64 {
         match self {
             Self::Fixed(number) => *number,
@@ -75,7 +76,7 @@ impl Number {
 }
 
 impl Unit {
-    /// What an error says was expected.
+    /// Describes the valid values, for use in an error message.
     pub(crate) fn expected(self) -> String {
         match self {
             Self::Count(first, last) => format!("a whole number from {first} to {last}"),
@@ -141,11 +142,11 @@ impl Unit {
         self.validate(value.round() as i64)
     }
 
-    /// A number as a scenario writes it, so that reading it gives the same one.
+    /// Formats `value` in scenario syntax. Parsing the result yields the same value.
     pub(crate) fn format(self, value: i64) -> String {
         let scaled = |units: &[(&str, i64)]| {
             let whole = units.iter().rev().filter(|(_, scale)| value % scale == 0);
-            // Days and hours say less than seconds do, unless there are many.
+            // Use the largest unit that divides the value evenly.
             let mut short = whole.filter(|(_, scale)| value / scale != 0 || value == 0);
             short
                 .next()

@@ -1,4 +1,5 @@
-//! A part of the points at which the power can go; all of them are tried by `quorate-sim crash-points`.
+//! Tests a sample of the crash points, the disk operations at which power can fail.
+//! `quorate-sim crash-points` tests all of them.
 
 use quorate_sim::crash_points::{OPERATIONS, SWEEPS};
 use quorate_sim::run::catch_panics;

@@ -1,4 +1,4 @@
-//! The embedded cluster: what a test of a user relies on.
+//! Integration tests of the embedded cluster's public API and failure reports.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -30,7 +30,7 @@ fn acknowledged_writes_survive_cluster_wide_power_loss() {
             }
             Ok::<_, Error>(())
         });
-        put.expect("a healthy cluster");
+        put.unwrap();
         for member in 0..3 {
             cluster.lose_power(member);
         }
@@ -58,7 +58,7 @@ fn members_restart_from_a_purged_wal() {
             let client = cluster.client();
             cluster.spawn(async move {
                 loop {
-                    // It fails while there is no power.
+                    // Puts are expected to fail while the members are powered off.
                     let _ = client.put(format!("k{writer}"), vec![b'v'; 8000]).await;
                 }
             });
@@ -81,15 +81,15 @@ fn members_restart_from_a_purged_wal() {
 #[test]
 fn majority_serves_requests_when_the_leader_is_partitioned() {
     let mut cluster = cluster(1);
-    let leader = cluster.leader().expect("there is one");
+    let leader = cluster.leader().unwrap();
     cluster.partition(&[leader]);
     let moved = cluster.run_until(60 * SECOND, |cluster| {
         cluster.leader().is_some_and(|other| other != leader)
     });
-    assert!(moved, "the others elect one of their own");
+    assert!(moved, "the majority elects a new leader");
     let client = cluster.client();
     let written = cluster.block_on(async move {
-        // Whichever member it asks first, one of the majority takes it in the end.
+        // The client may start at the isolated member, but eventually fails over to the majority.
         let mut written = client.put("k", "v").await;
         while written.is_err() {
             written = client.put("k", "v").await;
@@ -120,7 +120,7 @@ fn watch_delivers_each_event_once_across_crashes() {
                 let event = watch.next().await;
                 task_received
                     .borrow_mut()
-                    .push(event.kv.expect("a put").mod_revision);
+                    .push(event.kv.unwrap().mod_revision);
             }
         });
         cluster.inject_crashes(SECOND);
@@ -138,7 +138,7 @@ fn watch_delivers_each_event_once_across_crashes() {
         let all = cluster.run_until(end, |_| received.borrow().last() >= Some(&last));
         assert!(
             all,
-            "seed {seed}: heard {:?}, last {last}",
+            "seed {seed}: received {:?}, last {last}",
             received.borrow()
         );
         let received = received.borrow();
@@ -154,15 +154,12 @@ fn unrenewed_lease_expires() {
     let mut cluster = cluster(3);
     let client = cluster.client();
     let (present, absent) = cluster.block_on(async move {
-        client.grant(7, 3).await.expect("a healthy cluster");
-        client
-            .put_with_lease("k", "v", 7)
-            .await
-            .expect("a healthy cluster");
+        client.grant(7, 3).await.unwrap();
+        client.put_with_lease("k", "v", 7).await.unwrap();
         client.sleep(2 * SECOND).await;
-        let present = client.get("k").await.expect("a healthy cluster");
+        let present = client.get("k").await.unwrap();
         client.sleep(10 * SECOND).await;
-        (present, client.get("k").await.expect("a healthy cluster"))
+        (present, client.get("k").await.unwrap())
     });
     assert!(present.is_some() && absent.is_none());
 }
@@ -186,8 +183,8 @@ fn same_seed_produces_the_same_run() {
     assert_ne!(results(5), results(6));
 }
 
-/// Tries a change of the members until it has happened. One of which nothing is known is tried again, and then found
-/// to have happened.
+/// Retries a membership change until it succeeds. An error listed in `already_done` counts as
+/// success, because an earlier attempt with an unknown outcome took effect.
 async fn retry_until_done<F>(client: &Client, already_done: &[RequestError], change: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Error>>,
@@ -201,7 +198,8 @@ where
     }
 }
 
-/// Counts up without losing an addition, until it is told to stop.
+/// Increments a counter with compare-and-swap until `stop` is set. `totals` counts the
+/// (acknowledged, unknown) increments.
 async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell<bool>>) {
     while !stop.get() {
         let current = client.get("count").await;
@@ -211,7 +209,8 @@ async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell
             .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
         let number: u64 = text.map_or(0, |text| text.parse().unwrap());
         let revision = current.map_or(0, |kv| kv.mod_revision);
-        // The padding fills the log, so that it is purged and newcomers need snapshots.
+        // The padding write below grows the WAL, so that old segments are purged and new members
+        // need snapshots.
         let next = (number + 1).to_string();
         let added = client.put_if_unchanged("count", next, revision).await;
         let padded = client.put("padding", vec![b'p'; 20_000]).await;
@@ -226,7 +225,8 @@ async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell
     }
 }
 
-/// Runs a task to its end, which must come soon.
+/// Runs `task` to completion, and panics with each member's status if it takes over five simulated
+/// minutes.
 fn run_with_deadline(cluster: &mut Cluster, seed: u64, task: impl Future<Output = ()> + 'static) {
     let done = Rc::new(Cell::new(false));
     let flag = Rc::clone(&done);
@@ -237,15 +237,16 @@ fn run_with_deadline(cluster: &mut Cluster, seed: u64, task: impl Future<Output 
     let end = cluster.now() + 300 * SECOND;
     if !cluster.run_until(end, |_| done.get()) {
         let members: Vec<_> = (0..6).map_while(|it| cluster.describe(it)).collect();
-        panic!("seed {seed} stands still:\n{}", members.join("\n"));
+        panic!("seed {seed} is stuck:\n{}", members.join("\n"));
     }
 }
 
-/// A few, or as the environment says, for a longer hunt: `MEMBER_SEEDS=100..400`.
+/// Returns the seeds for the member replacement test. For a longer search, set a range such as
+/// `MEMBER_SEEDS=100..400`.
 fn seeds() -> std::ops::Range<u64> {
     let text = std::env::var("MEMBER_SEEDS").unwrap_or("0..6".to_owned());
-    let (first, end) = text.split_once("..").expect("a range");
-    first.parse().expect("a number")..end.parse().expect("a number")
+    let (first, end) = text.split_once("..").unwrap();
+    first.parse().unwrap()..end.parse().unwrap()
 }
 
 #[test]
@@ -261,7 +262,8 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
         for old in 0..3 {
             let new = cluster.add_machine();
             let is_learner = (seed + old as u64).is_multiple_of(2);
-            // Of every third one the disk is lost first.
+            // In one of three replacements, the old member's disk is lost before the member is
+            // removed.
             if (seed + old as u64).is_multiple_of(3) {
                 cluster.retire(old);
             }
@@ -284,7 +286,10 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
             });
         }
         stop.set(true);
-        assert!(cluster.run_until_idle(60 * SECOND), "seed {seed}: no end");
+        assert!(
+            cluster.run_until_idle(60 * SECOND),
+            "seed {seed}: the workload did not stop"
+        );
         let settled = cluster.run_until(cluster.now() + 120 * SECOND, |cluster| {
             let contents = [3, 4, 5].map(|member| cluster.content(member));
             contents[0].is_some() && contents.iter().all(|content| *content == contents[0])
@@ -298,13 +303,16 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
         let value = cluster.block_on(async move {
             loop {
                 if let Ok(kv) = client.get("count").await {
-                    return kv.expect("it was counted").value;
+                    return kv.unwrap().value;
                 }
             }
         });
         let value: u64 = std::str::from_utf8(&value).unwrap().parse().unwrap();
         let (acknowledged, unknown) = totals.get();
-        assert!(acknowledged > 50, "seed {seed}: {acknowledged} additions");
+        assert!(
+            acknowledged > 50,
+            "seed {seed}: only {acknowledged} acknowledged increments"
+        );
         assert!(
             (acknowledged..=acknowledged + unknown).contains(&value),
             "seed {seed}: {value}, acknowledged {acknowledged}, unknown {unknown}"
@@ -314,7 +322,8 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
     assert!(snapshots > 2, "{snapshots} snapshots");
 }
 
-/// Two tasks count in one key, not minding each other. `what_a_failing_check_leaves` runs it.
+/// Fails on purpose with a lost update: two tasks increment one key without synchronization.
+/// `failing_check_reports_a_minimized_reproducible_case` runs this test.
 #[test]
 #[ignore = "fails on purpose"]
 fn an_addition_is_lost() {
@@ -343,7 +352,7 @@ fn counter_value(found: Result<Option<KeyValue>, Error>) -> u64 {
     kv.map_or(0, |kv| str::from_utf8(&kv.value).unwrap().parse().unwrap())
 }
 
-/// Uses a cluster without a check.
+/// Fails on purpose with a cluster that is created outside of `embedded::check`.
 #[test]
 #[ignore = "fails on purpose"]
 fn a_lone_cluster_fails() {
@@ -353,7 +362,8 @@ fn a_lone_cluster_fails() {
     assert!(written.is_err(), "it was written");
 }
 
-/// Runs one of the tests that fail on purpose. What it printed, and the lines after which cargo's own begin.
+/// Runs one of the deliberately failing tests in a subprocess. Returns its output lines, without
+/// the test harness's closing summary.
 fn run_failing_test(test: &str, case: Option<&str>) -> Vec<String> {
     let mut binary = Command::new(std::env::current_exe().unwrap());
     binary.args(["--exact", test, "--ignored"]);
@@ -362,16 +372,14 @@ fn run_failing_test(test: &str, case: Option<&str>) -> Vec<String> {
         .env_remove("QUORATE_SEEDS")
         .env("CARGO_PKG_NAME", "quorate-sim");
     binary.envs(case.map(|case| ("QUORATE_CASE", case)));
-    let output = binary.output().expect("it runs");
-    assert!(!output.status.success(), "{test} holds");
-    let text = String::from_utf8(output.stdout).expect("a text");
-    let (own, _) = text
-        .split_once("\n\n\nfailures:")
-        .expect("a test that fails");
+    let output = binary.output().unwrap();
+    assert!(!output.status.success(), "{test} passed unexpectedly");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let (own, _) = text.split_once("\n\n\nfailures:").unwrap();
     own.lines().map(str::to_owned).collect()
 }
 
-/// The text after some words.
+/// Returns the text that follows `marker` on the first line that contains it.
 fn text_after<'t>(lines: &'t [String], marker: &str) -> &'t str {
     let mut found = lines.iter().filter_map(|line| line.split_once(marker));
     found
@@ -392,14 +400,14 @@ fn failing_check_reports_a_minimized_reproducible_case() {
         .split_once("' ")
         .unwrap();
     assert_eq!(command, "cargo test -p quorate-sim an_addition_is_lost");
-    // No crash is needed, and one round of each task is enough.
+    // The minimized case needs no crash, and only one round per task.
     let (_, overrides) = case.split_once(',').unwrap();
     assert_eq!(
         overrides, "faults=none,plain=network+disks,rounds=1",
         "{case}"
     );
     let start = lines.iter().position(|line| line.starts_with("Anomaly:"));
-    let headline = &lines[start.expect("the report has a headline")..][..5];
+    let headline = &lines[start.unwrap()..][..5];
     let value = |line: usize, label| text_after(&headline[line..=line], label).trim();
     assert!(value(1, "Evidence:").starts_with(message), "{headline:#?}");
     assert_eq!(value(2, "Faults needed:"), "no random faults");
@@ -410,7 +418,10 @@ fn failing_check_reports_a_minimized_reproducible_case() {
     assert_eq!(value(4, "Reproduce:"), last);
     let report = std::fs::read_to_string(text_after(&lines, "HTML report: ")).unwrap();
     assert!(report.contains("an addition was lost") && report.contains("put count = 1"));
-    assert!(!report.contains("<b>addition"), "a name is no markup");
+    assert!(
+        !report.contains("<b>addition"),
+        "the test name is escaped in the report"
+    );
 
     let again = run_failing_test("an_addition_is_lost", Some(case));
     assert_eq!(again.last(), Some(last));
@@ -440,9 +451,13 @@ fn nondeterministic_test_is_not_shrunk() {
             assert!(calls.get() > 1, "the first call fails");
         });
     });
-    let panic = std::panic::catch_unwind(run).expect_err("it fails");
+    let panic = std::panic::catch_unwind(run).unwrap_err();
     assert_eq!(panic.downcast_ref(), Some(&"the first call fails"));
-    assert_eq!(calls.get(), 2, "nothing is looked for in such a test");
+    assert_eq!(
+        calls.get(),
+        2,
+        "a nondeterministic test is rerun once and not shrunk"
+    );
 }
 
 #[test]
@@ -463,7 +478,7 @@ fn injected_faults_pause_tasks_stop_members_and_end() {
         let end = cluster.now() + 60 * SECOND;
         cluster.run_until(end, |cluster| {
             let up = (0..3).filter(|member| cluster.is_up(*member)).count();
-            assert!(up >= 2, "a majority is there");
+            assert!(up >= 2, "a majority stays up");
             down += usize::from(up < 3);
             false
         });

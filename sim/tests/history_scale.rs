@@ -1,4 +1,5 @@
-//! How long and how much it takes to judge a large history: 100,000 operations, 5 % unknown.
+//! Scalability test of the linearizability checker, on histories of 100,000 operations of which 5%
+//! have an unknown outcome.
 
 use std::time::Instant;
 
@@ -10,14 +11,14 @@ use quorate_sim::random::{Purpose, Stream};
 const OPERATIONS: usize = 100_000;
 const CLIENTS: u64 = 20;
 
-/// What a sound store would have answered to clients that overlap, some of whose answers are lost.
+/// Generates a linearizable history of concurrent clients, in which some responses are lost.
 fn history(seed: u64, keys: u64) -> History {
     let mut stream = Stream::new(seed, Purpose::Client, 0);
     let mut store: Vec<Option<(String, i64)>> = vec![None; keys as usize];
     let mut last_seen = vec![0; keys as usize];
     let (mut revision, mut operations) = (1, Vec::new());
     for number in 0..OPERATIONS as u64 {
-        // It takes effect here, between its beginning and its end.
+        // The operation's linearization point, which lies between its start and its end.
         let at_ns = number * 1000;
         let start_ns = at_ns.saturating_sub(stream.below(CLIENTS * 1000));
         let end_ns = at_ns + stream.below(CLIENTS * 1000);
@@ -79,7 +80,7 @@ fn history(seed: u64, keys: u64) -> History {
     History(operations)
 }
 
-/// The most memory that this process ever had, in KiB.
+/// Returns the peak resident memory of this process, in KiB.
 fn peak_memory_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("VmHWM:"));
@@ -87,7 +88,8 @@ fn peak_memory_kib() -> u64 {
     number.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
-/// Times are printed, and mean something for a release build. What is judged by is counted.
+/// Asserts on the number of search steps. Timings are only printed, and are meaningful only in a
+/// release build.
 #[test]
 fn checker_scales_to_a_hundred_thousand_operations() {
     for keys in [1, 10, 100, 1000] {
@@ -102,9 +104,9 @@ fn checker_scales_to_a_hundred_thousand_operations() {
         assert!(stats.unknown > OPERATIONS / 40 && stats.unknown_seen > 500);
         assert!(
             stats.steps < 2 * OPERATIONS as u64,
-            "the search goes astray"
+            "the search takes too many steps"
         );
-        // A single read that is wrong is found, at the end as at the beginning.
+        // The checker must detect a single wrong read, even at the end of the history.
         let is_read = |operation: &&mut Operation| {
             let response = operation.answer.as_ref();
             response.is_some_and(
@@ -113,7 +115,7 @@ fn checker_scales_to_a_hundred_thousand_operations() {
         };
         let last = history.0.iter_mut().rev().find(is_read).unwrap();
         let StepResult::Got(kvs) = &mut last.answer.as_mut().unwrap().results[0] else {
-            unreachable!("just looked at")
+            unreachable!("`is_read` matched a get result")
         };
         kvs[0].value.push('!');
         let start = Instant::now();

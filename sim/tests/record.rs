@@ -1,4 +1,4 @@
-//! A recorded run is the run that it would have been, and its record holds together.
+//! Tests that recording does not change a run, and that the record is internally consistent.
 
 use quorate_sim::options::Options;
 use quorate_sim::record::path::PathSubject;
@@ -17,7 +17,7 @@ fn recording_does_not_change_the_run() {
         let plain = run_seed(seed, false);
         let (report, record) = record(|| run_seed(seed, false));
         assert_eq!(report.hash, plain.hash);
-        let last = record.events.last().expect("something happened");
+        let last = record.events.last().unwrap();
         assert!(last.number <= report.events);
         assert!(record.line(report.events).is_some());
     }
@@ -30,7 +30,7 @@ fn messages_are_matched_to_their_arrivals() {
     let statuses: Vec<_> = statuses.collect();
     let count = |status| statuses.iter().filter(|it| **it == status).count();
     assert!(count(DeliveryStatus::Delivered) > 1000 && count(DeliveryStatus::Lost) > 0);
-    // Only what was sent at the very end is still on its way.
+    // Only messages sent at the very end of the run are still in flight.
     assert!(
         count(DeliveryStatus::UnderWay) < 50,
         "{}",
@@ -55,11 +55,10 @@ fn path_of_a_put_includes_quorum_writes_before_the_response() {
     let put = |it: &(usize, &quorate_sim::record::Operation)| {
         it.1.text.starts_with("put") && it.1.answer.is_some()
     };
-    let (index, operation) =
-        (record.operations.iter().enumerate().find(put)).expect("a put that was answered");
+    let (index, operation) = (record.operations.iter().enumerate().find(put)).unwrap();
     let path = record.path(&PathSubject::Operation(index));
     assert_eq!(path.first(), Some(&operation.began));
-    let ended = operation.ended.expect("it was answered");
+    let ended = operation.ended.unwrap();
     let before: Vec<_> = path
         .into_iter()
         .filter(|event_index| *event_index < ended)
@@ -72,7 +71,7 @@ fn path_of_a_put_includes_quorum_writes_before_the_response() {
     };
     assert!(
         at(|kind| matches!(kind, EventKind::Wants(_))) >= 2,
-        "the leader and one more"
+        "the leader and at least one follower write the entry"
     );
     assert!(at(|kind| matches!(kind, EventKind::Written(_))) >= 2);
     assert_eq!(at(|kind| matches!(kind, EventKind::Answers(_))), 1);
@@ -81,5 +80,8 @@ fn path_of_a_put_includes_quorum_writes_before_the_response() {
         .members
         .iter()
         .map(|(id, _)| record.changes_of_key(*id, key).count());
-    assert!(changes.min() > Some(0), "each member has it in the end");
+    assert!(
+        changes.min() > Some(0),
+        "every member eventually applies the put"
+    );
 }

@@ -1,5 +1,8 @@
-//! A program against the library as it was first released, which must compile and work with every later version. What
-//! could be built with all of its fields, or matched in all of its cases, is: a new public field or case fails here.
+//! API compatibility test: code written against the first release, which must compile and pass with
+//! every later version.
+//!
+//! Public structs are built with all of their fields and public enums are matched exhaustively, so
+//! adding a field or variant breaks this test.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,7 +42,8 @@ const RELIABLE_NETWORK: NetworkOptions = NetworkOptions {
     queue_max: u32::MAX,
 };
 
-/// Writes and reads one key, and notes what it was told and when.
+/// Writes and reads one key repeatedly, and appends each operation with its result and timing to
+/// `history`.
 async fn run_register_client(client: Client, number: u64, history: Rc<RefCell<History>>) {
     let now_ns = || client.now().as_nanos() as u64;
     for round in 0..10 {
@@ -60,14 +64,14 @@ async fn run_register_client(client: Client, number: u64, history: Rc<RefCell<Hi
         let Ok(response) = client.range(range).await else {
             continue;
         };
-        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("a text");
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let found = response.kvs.iter().map(|kv| KeyValue {
             key: text(&kv.key),
             value: text(&kv.value),
             mod_revision: kv.mod_revision,
         });
         let found = vec![Found::Got(found.collect())];
-        let revision = response.header.expect("a header").revision;
+        let revision = response.header.unwrap().revision;
         let get = get.answered(now_ns(), revision, found);
         history.borrow_mut().0.push(get);
     }
@@ -93,14 +97,14 @@ fn embedded_cluster_is_linearizable() {
     assert!(cluster.run_until_idle(Duration::from_secs(300)));
 
     let mut recorded = recorded.take();
-    let stats = recorded.judge().expect("linearizable");
+    let stats = recorded.judge().unwrap();
     assert!(stats.writes > 0 && stats.reads > 0, "{stats:?}");
 
     let lines: Vec<_> = recorded.0.iter().map(history::write_line).collect();
-    let (read, _) = history::read_lines(lines.join("\n").as_bytes()).expect("what was written");
+    let (read, _) = history::read_lines(lines.join("\n").as_bytes()).unwrap();
     assert_eq!(read, recorded);
 
-    // The store does not go back.
+    // The checker must reject a stale read that returns an earlier revision.
     let last_ns = cluster.now().as_nanos() as u64;
     let stale = Operation::get(9, last_ns, "k").answered(last_ns + 1, 1, vec![Found::Got(vec![])]);
     recorded.0.push(stale);
@@ -110,7 +114,8 @@ fn embedded_cluster_is_linearizable() {
     ));
 }
 
-/// Three members, five clients; a member crashes when there is something in the log, and another one loses its power.
+/// Returns options for three members and five clients. The leader crashes once its log has over 20
+/// entries, and later another member loses power.
 fn options() -> Options {
     let group = |work, clients| Group {
         work,
@@ -222,7 +227,7 @@ fn scenario_parses_and_passes() {
         [[load]]\nkind = \"put\"\nclients = 4\nrate = 50\n\
         [[fault]]\ndo = \"crash\"\nnode = \"leader\"\nfrom = \"2s\"\nrestart_after = \"500ms\"\n\
         [expect]\npass = [\"raft.*\"]\nsometimes = [\"member.restarted\"]\n";
-    let scenario = Scenario::parse("crash.toml", text).expect("a scenario");
+    let scenario = Scenario::parse("crash.toml", text).unwrap();
     assert_eq!(
         (scenario.name.as_str(), scenario.options(0).members),
         ("crash", 3)
@@ -241,7 +246,7 @@ fn scenario_parses_and_passes() {
         counts: &counts,
     };
     assert_eq!(scenario.expectations.unmet(&coverage), [""; 0]);
-    let error = Scenario::parse("x.toml", "format = 2\n").expect_err("another format");
+    let error = Scenario::parse("x.toml", "format = 2\n").unwrap_err();
     assert!(error.to_string().starts_with("x.toml:1:"), "{error}");
 }
 
@@ -277,7 +282,7 @@ fn reads_are_checked_against_the_log() {
         )
     };
     assert!(check(1).is_ok());
-    assert_eq!(check(2).expect_err("stale").property, "linearizable.read");
+    assert_eq!(check(2).unwrap_err().property, "linearizable.read");
 }
 
 #[test]
@@ -287,10 +292,10 @@ fn disk_and_network_work_standalone() {
         capacity_bytes: Some(1 << 20),
     };
     let mut disk = SimDisk::new(Stream::new(1, Purpose::Disk, 1), faults);
-    let mut file = disk.create("kept", 4).expect("there is room");
-    file.write_at(0, b"text").expect("there is room");
-    file.sync().expect("a good disk");
-    disk.sync_directory("").expect("a good disk");
+    let mut file = disk.create("kept", 4).unwrap();
+    file.write_at(0, b"text").unwrap();
+    file.sync().unwrap();
+    disk.sync_directory("").unwrap();
     let disk = disk.lose_power();
     assert_eq!(disk.read_file("kept").as_deref(), Some(&b"text"[..]));
 
@@ -300,7 +305,7 @@ fn disk_and_network_work_standalone() {
         ..Message::default()
     };
     let sent = network.send(0, MemberId(1), MemberId(2), &message);
-    let delivery = sent.first.expect("nothing is lost");
+    let delivery = sent.first.unwrap();
     assert!(delivery.at_ns > 0 && sent.again.is_none() && !sent.is_refused);
     assert_eq!(network.arrive(delivery), Some(message));
 }

@@ -1,5 +1,5 @@
-//! Every file in `scenarios/` can be read, says what it hunts, and holds in its first seed. What only all of its seeds
-//! together must come to is judged by `quorate-sim run scenarios/`.
+//! Checks that every file in `scenarios/` parses, describes its purpose and passes with seed 0.
+//! Coverage requirements span all seeds, so only `quorate-sim run scenarios/` checks them.
 
 use std::path::Path;
 
@@ -20,16 +20,16 @@ fn every_scenario_has_a_description_and_expectations() {
         let name = &scenario.name;
         assert!(
             scenario.about.len() > 120,
-            "{name} says too little: {}",
+            "the description of {name} is too short: {}",
             scenario.about
         );
         assert!(
             !scenario.expectations.pass.is_empty(),
-            "{name} names no checker"
+            "{name} lists no property in `pass`"
         );
         assert!(
             !scenario.expectations.sometimes.is_empty(),
-            "{name} names no point"
+            "{name} lists no coverage point in `sometimes`"
         );
     }
     for kind in KINDS.iter().chain([&ALTERED]) {
@@ -37,7 +37,10 @@ fn every_scenario_has_a_description_and_expectations() {
             let is_mixture = scenario.name == "everything";
             scenario.expectations.faults.contains(kind) && !is_mixture
         };
-        assert!(all.iter().any(covers_kind), "no scenario is about {kind}");
+        assert!(
+            all.iter().any(covers_kind),
+            "no dedicated scenario injects {kind}"
+        );
     }
 }
 
@@ -45,7 +48,7 @@ fn every_scenario_has_a_description_and_expectations() {
 fn every_scenario_passes_seed_zero() {
     catch_panics();
     let all = all();
-    // On two threads; each run is alone in its own.
+    // Split the scenarios over two threads. Each run is single-threaded.
     std::thread::scope(|scope| {
         let (even, odd) = (all.iter().step_by(2), all.iter().skip(1).step_by(2));
         let other = scope.spawn(|| odd.for_each(assert_seed_zero_passes));

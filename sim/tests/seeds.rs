@@ -1,4 +1,5 @@
-//! Some hundred seeds as plain tests: everything holds, everything is looked at, and twice the same.
+//! Runs 200 random seeds and checks that they pass, cover every property and are deterministic.
+//! Also tests the output of `quorate-sim run`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -7,12 +8,13 @@ use quorate_sim::check::{Facts, PROPERTIES};
 use quorate_sim::plan::is_recovery_test;
 use quorate_sim::run::{SeedReport, catch_panics, run_seed};
 
-/// Seeds of the plain test. They run in a debug build, so they are few; `quorate-sim run` takes as many as one likes.
+/// Number of seeds to run. It is small because tests use a debug build; use `quorate-sim run` for
+/// more.
 const SEEDS: u64 = 200;
-/// Seeds that run a second time.
+/// Every seed that is a multiple of this value runs twice, to check determinism.
 const DETERMINISM_STEP: u64 = 20;
 
-/// Runs every `step`-th seed, on two threads; each run is alone in its own.
+/// Runs every `step`-th seed, split over two threads. Each run is single-threaded.
 fn run(step: u64) -> Vec<SeedReport> {
     let part = |offset: u64| {
         let seeds = (offset * step..SEEDS).step_by(2 * step as usize);
@@ -21,7 +23,7 @@ fn run(step: u64) -> Vec<SeedReport> {
     std::thread::scope(|scope| {
         let other = scope.spawn(|| part(1));
         let mut reports = part(0);
-        reports.extend(other.join().expect("panics are caught by seed"));
+        reports.extend(other.join().unwrap());
         reports
     })
 }
@@ -46,7 +48,7 @@ fn random_seeds_pass_cover_every_property_and_are_deterministic() {
     for (name, count) in facts.iter() {
         assert!(
             count > 0 || is_recovery_test(name),
-            "{name} was never looked at"
+            "{name} was never checked"
         );
     }
     for (kind, count) in counts {
@@ -56,7 +58,7 @@ fn random_seeds_pass_cover_every_property_and_are_deterministic() {
         assert_eq!(
             Some(&report.hash),
             hashes.get(&report.seed),
-            "seed {} differs",
+            "seed {} is not deterministic",
             report.seed
         );
     }
@@ -69,12 +71,13 @@ fn run_command(arguments: &[&str]) -> (Option<i32>, String) {
         .arg("run")
         .args(arguments)
         .output()
-        .expect("the simulator starts");
-    let text = String::from_utf8(output.stdout).expect("UTF-8");
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
     (output.status.code(), text)
 }
 
-/// Writes a short scenario without faults that requires a fault, and returns its path.
+/// Writes a short scenario whose coverage requirement cannot be met because it injects no faults.
+/// Returns the file's path.
 fn scenario_with_a_coverage_gap(name: &str) -> String {
     let path = format!("{}/{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     let text = format!(
@@ -82,7 +85,7 @@ fn scenario_with_a_coverage_gap(name: &str) -> String {
          [time]\nsafety = \"1s\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n\
          [expect]\nsometimes = [\"disk.full\"]\n"
     );
-    std::fs::write(&path, text).expect("a writable target directory");
+    std::fs::write(&path, text).unwrap();
     path
 }
 

@@ -1,4 +1,4 @@
-//! From a red seed to its cause, with a bug that is known.
+//! End-to-end tests of shrinking and root-cause analysis, using injected bugs.
 #![cfg(feature = "museum")]
 
 use std::process::Command;
@@ -25,12 +25,12 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     let trial = run_case(&case, u64::MAX);
     let failing = Failing {
         case,
-        failure: trial.failure.expect("the bug is found with this seed"),
+        failure: trial.failure.unwrap(),
         events: trial.events,
         simulated_ns: trial.simulated_ns,
     };
     let (failure, before) = (failing.failure.clone(), failing.events);
-    // Threads of their own would not have the bug.
+    // Use one job, because the injected bug is thread-local and worker threads would not have it.
     let mut shrinker = Shrinker {
         run: &run_case,
         jobs: 1,
@@ -42,8 +42,8 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     assert!(small.events * 5 < before, "{} of {before}", small.events);
 
     let text = write("x", "A bug.", &small.case);
-    let scenario = Scenario::parse("x.toml", &text).expect("what was written can be read");
-    let seed = scenario.seed.expect("it names its seed");
+    let scenario = Scenario::parse("x.toml", &text).unwrap();
+    let seed = scenario.seed.unwrap();
     let again = run_scenario(&scenario, seed, false);
     assert!(
         again.failure.is_some_and(|it| it.is_equivalent(&failure)),
@@ -52,7 +52,7 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     assert_eq!(again.events, small.events);
 
     let cause = Cause::find(&small, 1);
-    let last = cause.curve.last().expect("a curve");
+    let last = cause.curve.last().unwrap();
     assert!(last.share.failed > 0, "{:?}", cause.curve);
 
     inject(None);
@@ -61,26 +61,23 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
 }
 
 fn bug_searches(bugs: &[&str]) -> Vec<BugTarget> {
-    // Where `scenarios/` is. No test here needs another place.
-    std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).expect("the workspace");
-    let searches = bugs
-        .iter()
-        .map(|id| BugTarget::new(find(id).expect("a bug")));
-    searches.collect::<Result<_, _>>().expect("good scenarios")
+    // Change to the workspace root, which contains `scenarios/`. No test in this file needs another
+    // working directory.
+    std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).unwrap();
+    let searches = bugs.iter().map(|id| BugTarget::new(find(id).unwrap()));
+    searches.collect::<Result<_, _>>().unwrap()
 }
 
 #[test]
 fn failure_analysis_matches_the_injected_bug() {
     catch_panics();
     for search in bug_searches(&["B08", "B11"]) {
-        let catch = search
-            .find_failure(SEARCH_SEED_STRIDE, 50)
-            .expect("the bug is found");
+        let catch = search.find_failure(SEARCH_SEED_STRIDE, 50).unwrap();
         let explained = search.diagnose(&catch, events_in(Duration::from_secs(60)));
-        let explained = explained.expect("it fails again");
+        let explained = explained.unwrap();
         let (small, id) = (&explained.small, search.exhibit.id);
         assert!(explained.ratio() >= 20.0, "{id}: {} events", small.events);
-        let written = explained.written.expect("a written case");
+        let written = explained.written.unwrap();
         assert!(small.events * 2 <= written * 3, "{id}: {}", small.events);
         assert!(
             explained.has_expected_faults(search.exhibit),
@@ -95,7 +92,7 @@ fn failure_analysis_matches_the_injected_bug() {
 #[test]
 fn failures_are_grouped_by_bug() {
     catch_panics();
-    // Two break `raft.promise`, and two lose what was synced.
+    // Two of these bugs violate `raft.promise` and two lose synced data, so their symptoms overlap.
     let searches = bug_searches(&["B08", "B09", "B10", "B17"]);
     let sorted = Grouping::find(&searches, 5, SEARCH_SEED_STRIDE, 200, 2, |_| {});
     assert_eq!(sorted.bugs.len(), 20);
@@ -103,7 +100,7 @@ fn failures_are_grouped_by_bug() {
         .map(|it| sorted.bugs_of(it))
         .collect();
     assert!(groups.iter().all(|bugs| bugs.len() == 1), "{groups:?}");
-    // One in twenty may stand alone.
+    // Allow one of the 20 failures to end up in a group of its own.
     assert!(sorted.correct_count() >= 19, "{groups:?}");
 }
 
@@ -118,7 +115,7 @@ fn latent_damage_is_traced_to_the_step_that_caused_it() {
             let origin = search.with_bug(|| Origin::find(&search.case(seed)))?;
             origin.is_latent.then(|| (search.case(seed), origin))
         });
-        let (case, origin) = latent.expect("it mostly shows late");
+        let (case, origin) = latent.unwrap();
         let (_, trigger_events) =
             search.with_bug(|| with_trigger_limit(usize::MAX, || run_case(&case, u64::MAX)));
         assert!(
@@ -128,7 +125,7 @@ fn latent_damage_is_traced_to_the_step_that_caused_it() {
             "{origin:?}: {trigger_events:?}"
         );
         assert_eq!(origin.occasion, step_kind);
-        assert_eq!(Origin::find(&case), None, "it holds without the bug");
+        assert_eq!(Origin::find(&case), None, "the run passes without the bug");
     }
 }
 
@@ -146,7 +143,7 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
         let search = bug_searches(&[bug]).remove(0);
         let origins =
             (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.case(seed))));
-        // A bug may do other damage as well.
+        // A bug may also cause other kinds of damage, so search the first five failures.
         let is_expected = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
         let origin = origins.take(5).find(is_expected).expect(bug);
         assert_eq!(origin.occasion, step_kind, "{bug}");
@@ -160,10 +157,10 @@ fn unwritable_output_directory_is_reported() {
         .args(["--shrink-limit", "1s", "--out"])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/no-folder"))
         .output()
-        .expect("the simulator");
+        .unwrap();
     assert_eq!(run.status.code(), Some(1), "{run:?}");
-    let text = String::from_utf8(run.stdout).expect("text");
-    let last = text.lines().last().expect("a line");
+    let text = String::from_utf8(run.stdout).unwrap();
+    let last = text.lines().last().unwrap();
     let group: serde_json::Value = serde_json::from_str(last).expect(last);
     let reason = group["unexplained"].as_str().expect(last);
     assert!(reason.starts_with("cannot write into "), "{reason}");
@@ -184,8 +181,8 @@ fn simulate(arguments: &[&str]) -> (Option<i32>, String) {
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .args(arguments)
         .output()
-        .expect("the simulator starts");
-    let text = String::from_utf8(output.stdout).expect("UTF-8");
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
     (output.status.code(), text)
 }
 
@@ -205,7 +202,7 @@ fn headline(report: &str) -> [&str; 5] {
     texts
 }
 
-/// The text after a label in the details of a report.
+/// Returns the text that follows `label` in the details of a report.
 fn detail<'r>(report: &'r str, label: &str) -> &'r str {
     let text = report.lines().find_map(|line| line.strip_prefix(label));
     text.expect(report).trim()
@@ -220,9 +217,9 @@ fn reproduce(command: &str) -> String {
         .args(["-c", &format!("\"$0\" {arguments} --quiet")])
         .arg(env!("CARGO_BIN_EXE_quorate-sim"))
         .output()
-        .expect("a shell");
+        .unwrap();
     assert_eq!(output.status.code(), Some(1), "{command}: {output:?}");
-    String::from_utf8(output.stdout).expect("UTF-8")
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
@@ -248,7 +245,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
         assert_eq!(code, Some(1), "{text}");
         assert!(text.lines().count() < 20, "{text}");
         let lines @ [anomaly, evidence, faults, hint, command] = headline(&text);
-        let name = Property::find(property).expect("a property").anomaly();
+        let name = Property::find(property).unwrap().anomaly();
         assert_eq!(anomaly, format!("{name} ({property})"));
         assert!(
             faults.contains(fault) && !faults.contains("unknown"),
@@ -302,8 +299,8 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
         .lines()
         .map(|line| serde_json::from_str(line).expect(line));
     let first = lines.find_map(|line: serde_json::Value| line.get("headline").cloned());
-    let first = first.expect("a failing seed has a headline");
-    assert!(text.contains(first.as_str().expect("a string")), "{first}");
+    let first = first.unwrap();
+    assert!(text.contains(first.as_str().unwrap()), "{first}");
 }
 
 #[test]

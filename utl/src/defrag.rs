@@ -1,4 +1,4 @@
-//! `defrag`: the image of a data directory, written anew without holes.
+//! `defrag`: rewrites a data directory's checkpoint without its free pages.
 
 use quorate_core::offline;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};

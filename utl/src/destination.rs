@@ -14,13 +14,14 @@ use quorate_etcd_cli::cobra::Arguments;
 use crate::failure::Failure;
 use crate::{files, log};
 
-/// A restored WAL has a few records. A member that starts on it extends the segment.
+/// The segment size of a restored WAL, which holds only a few records. The member extends the
+/// segment when it starts.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// `mkfs` creates this directory at the root of a volume.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The directories of a restore, which held no data when it began.
+/// The data and WAL directories that a restore writes to. Both were empty or missing at the start.
 pub(crate) struct Destination {
     pub(crate) data: PathBuf,
     wal: PathBuf,
@@ -30,7 +31,7 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    /// Refuses directories that hold data.
+    /// Resolves `--data-dir` and `--wal-dir`. Fails if either directory already holds data.
     pub(crate) fn from_arguments(arguments: &Arguments) -> Result<Self, Failure> {
         let given_data = match arguments.text("data-dir") {
             "" => format!("{}.etcd", arguments.text("name")),
@@ -54,7 +55,7 @@ impl Destination {
         let missing = snap.ancestors().chain(wal.ancestors());
         let missing = missing.filter(|path| path.symlink_metadata().is_err());
         let mut missing: Vec<PathBuf> = missing.map(Path::to_owned).collect();
-        missing.sort_unstable_by(|one, other| other.cmp(one)); // Children first.
+        missing.sort_unstable_by(|one, other| other.cmp(one)); // Children before parents.
         Ok(Self {
             data,
             wal,
@@ -67,7 +68,7 @@ impl Destination {
         self.options.clone()
     }
 
-    /// The fields of etcdutl's log lines.
+    /// Returns the path fields that etcdutl logs for a restore of `file`.
     pub(crate) fn log_fields(&self, file: &str) -> Vec<(&'static str, String)> {
         let path = |path: &Path| log::json_string(path.display().to_string());
         vec![
@@ -78,7 +79,8 @@ impl Destination {
         ]
     }
 
-    /// Removes what a failed restore wrote. Errors are ignored: the caller reports the first one.
+    /// Removes the files and directories that a failed restore created. Errors are ignored, so that
+    /// the caller can report the original failure.
     pub(crate) fn clean_up(&self) {
         let _ = std::fs::remove_dir_all(self.wal.join(WAL_STAGING));
         let segments = files::segments(&self.wal).into_iter().flatten();
@@ -92,8 +94,8 @@ impl Destination {
     }
 }
 
-/// Whether `directory` is missing, or holds only `lost+found` and vacant directories on the way to
-/// one of `expected`.
+/// Returns whether `directory` is missing, or contains only `lost+found` and otherwise empty
+/// directories that lead to a path in `expected`.
 fn is_vacant(directory: &Path, expected: &[&Path]) -> bool {
     if directory.symlink_metadata().is_err() {
         return true;

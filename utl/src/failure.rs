@@ -1,17 +1,17 @@
-//! How a command ends when it does not end well.
+//! The error type of all commands, and its exit codes.
 
 /// etcdutl's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Something was wrong with the files.
+    /// A general error, such as a missing or corrupt file.
     General = 1,
-    /// There is no such form of output.
+    /// The requested output format is not supported.
     BadFeature = 4,
-    /// The arguments are wrong.
+    /// The command-line arguments are invalid.
     BadArguments = 128,
 }
 
-/// The end of a command that did not end well.
+/// A command's error message and exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,

@@ -1,4 +1,5 @@
-//! Files as commands find them: Go's words for what the system refuses, waiting for locks, a backup and its digest.
+//! File helpers for all commands: locking with a timeout, memory mapping, path resolution, and
+//! error messages in Go's wording.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -14,15 +15,15 @@ use quorate_server::disk::{Mapped, MmapDisk};
 
 use crate::failure::Failure;
 
-/// How often a lock is tried, as bbolt does.
+/// The interval between attempts to take a file lock, the same as in bbolt.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `--timeout`; none for no limit.
+/// Returns the `--timeout` for file locks, or `None` to wait indefinitely.
 pub(crate) fn timeout(arguments: &Arguments) -> Option<Duration> {
     Some(arguments.duration("timeout")).filter(|timeout| !timeout.is_zero())
 }
 
-/// What the system said, as Go says it.
+/// Formats an I/O error as Go does: starting in lower case, and without the `(os error N)` suffix.
 pub(crate) fn go_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -31,7 +32,7 @@ pub(crate) fn go_error_text(error: &io::Error) -> String {
     first.into_iter().chain(letters).collect()
 }
 
-/// Fails as Go's `os.Stat` does if there is nothing of that name.
+/// Checks that `path` exists, and otherwise fails with the message of Go's `os.Stat`.
 pub(crate) fn stat(path: &str) -> Result<(), Failure> {
     match std::fs::metadata(path) {
         Ok(_) => Ok(()),
@@ -42,12 +43,12 @@ pub(crate) fn stat(path: &str) -> Result<(), Failure> {
     }
 }
 
-/// All of a file, once no process changes it.
+/// Waits for a shared lock on a database file, and returns its memory-mapped contents.
 pub(crate) fn read_database(path: &str, timeout: Option<Duration>) -> Result<Bytes, Failure> {
     map_database(path, timeout).map(|(_, mapped)| mapped.bytes())
 }
 
-/// The same, to be read in pieces.
+/// Waits for a shared lock on a database file, and returns both the open file and its memory map.
 pub(crate) fn map_database(
     path: &str,
     timeout: Option<Duration>,
@@ -61,12 +62,14 @@ pub(crate) fn map_database(
         Err(TryLockError::Error(error)) => Some(Err(failed(error))),
     })
     .unwrap_or_else(|| Err(timed_out(path)))?;
-    // The lock goes with the file, as the map does: a backup has no writer, and a member replaces its file.
+    // The map needs no lock after `file` is closed: a snapshot has no writer, and a member replaces
+    // its checkpoint instead of modifying it.
     let mapped = Mapped::new(&file).map_err(failed)?;
     Ok((file, mapped))
 }
 
-/// Takes a data directory that has an image, once no process works on it.
+/// Locks a data directory, waiting for other processes to release it. Fails if it has no
+/// checkpoint.
 pub(crate) fn lock_data_dir(
     directory: &str,
     timeout: Option<Duration>,
@@ -75,7 +78,7 @@ pub(crate) fn lock_data_dir(
     lock_directory(directory, timeout)
 }
 
-/// Takes a data directory, whatever is in it, once no process works on it.
+/// Locks a directory regardless of its contents, waiting for other processes to release it.
 pub(crate) fn lock_directory(
     directory: &str,
     timeout: Option<Duration>,
@@ -91,12 +94,12 @@ pub(crate) fn lock_directory(
     .unwrap_or_else(|| Err(timed_out(directory)))
 }
 
-/// Where the image of a data directory is, as etcdutl names it.
+/// Returns the path of a data directory's `member/snap/db`, as etcdutl prints it.
 pub(crate) fn database_path(directory: &str) -> String {
     Path::new(directory).join(DATABASE).display().to_string()
 }
 
-/// Where `--wal-dir` says that the log lies.
+/// Returns the WAL options for a `--wal-dir` value. An empty value selects the default directory.
 pub(crate) fn wal_options(given: &str) -> Result<wal::Options, Failure> {
     if given.is_empty() {
         return Ok(wal::Options::default());
@@ -111,7 +114,8 @@ pub(crate) fn wal_options(given: &str) -> Result<wal::Options, Failure> {
     })
 }
 
-/// The absolute path without symbolic links, `.`, `..` or a trailing slash. It need not exist.
+/// Returns the absolute path without symbolic links, `.`, `..` or a trailing slash. The path need
+/// not exist.
 pub(crate) fn resolve(given: &str) -> Result<PathBuf, Failure> {
     let absolute = std::path::absolute(given);
     let absolute = absolute.map_err(|error| Failure::general(format!("{given:?}: {error}")))?;
@@ -127,7 +131,7 @@ pub(crate) fn resolve(given: &str) -> Result<PathBuf, Failure> {
     Ok(resolved)
 }
 
-/// The WAL segments in `directory`, oldest first; none if it does not exist.
+/// Returns the WAL segments in `directory`, oldest first. A missing directory has none.
 pub(crate) fn segments(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match directory.read_dir() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -156,7 +160,7 @@ fn timed_out(path: &str) -> Failure {
     ))
 }
 
-/// Asks until there is an answer, or time is up.
+/// Calls `attempt` repeatedly until it returns a value or `timeout` expires.
 fn poll_until<T>(timeout: Option<Duration>, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
     let started = Instant::now();
     loop {

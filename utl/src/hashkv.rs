@@ -1,4 +1,4 @@
-//! `hashkv`: the hash that members compare, from a file. The file stays as it is.
+//! `hashkv`: computes the `HashKV` of a database file without modifying the file.
 
 use bytes::Bytes;
 use quorate_core::checkpoint;
@@ -50,7 +50,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The hash of what an image holds, at a revision; 0 is the last one.
+/// Returns the KV hash of a database file at `revision`, where 0 means the latest revision.
 pub(crate) fn hash_database(database: Bytes, revision: Revision) -> Result<HashKv, Failure> {
     let loaded = checkpoint::load(database).map_err(|error| integrity_error(&error))?;
     let (scheduled, finished) = (

@@ -1,8 +1,9 @@
-//! Lines on stderr, in the form in which etcdutl's log lines stand there.
+//! Writes log lines to stderr in the format of etcdutl (zap's console encoding).
 
 use std::panic::Location;
 
-/// A line: time, level, place, message, and fields whose values are JSON already.
+/// Logs one line with the time, level, caller's location, message and fields. Field values must
+/// already be encoded as JSON.
 #[track_caller]
 pub(crate) fn line(level: &str, message: &str, fields: &[(&str, String)]) {
     let caller = Location::caller();
@@ -22,7 +23,7 @@ pub(crate) fn line(level: &str, message: &str, fields: &[(&str, String)]) {
     eprintln!("{json_string}");
 }
 
-/// A string as a field's value.
+/// Encodes a string as JSON, for use as a field value.
 pub(crate) fn json_string(value: impl AsRef<str>) -> String {
-    serde_json::to_string(value.as_ref()).expect("a string is JSON")
+    serde_json::to_string(value.as_ref()).expect("serializing a string cannot fail")
 }

@@ -1,13 +1,13 @@
-//! quorateutl: what is done to files while no server works on them, equal to etcdutl 3.7.4 in arguments, output and exit
-//! codes.
+//! `quorateutl`: offline tools for data directories, snapshots and backups. Its arguments, output
+//! and exit codes match etcdutl 3.7.4.
 //!
 //! ```text
-//!   arguments ─► PROGRAM ─► status, hashkv, restore, backup, defrag, migrate, recover, … ─► core::offline ─► MmapDisk
-//!                                └─► output: simple, fields, json, table
+//!   arguments ─► PROGRAM ─► status, hashkv, restore, defrag, … ─► core::offline ─► MmapDisk
+//!                             └─► output: simple, fields, json, table
 //! ```
 //!
-//! A file that is only looked at is never changed, and nothing is left behind by a command that is refused; etcdutl is
-//! less strict with both. What it logs stands in the same form on stderr.
+//! Unlike etcdutl, it never modifies a file that it only inspects, and a rejected command leaves no
+//! files behind. Log lines go to stderr in etcdutl's format.
 #![forbid(unsafe_code)]
 
 mod backup;
@@ -38,10 +38,10 @@ use crate::failure::{Exit, Failure};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The binary's name, in usage and errors.
+/// The binary's name, as shown in usage and error messages.
 const NAME: &str = "quorateutl";
 
-/// What carries out a command.
+/// The function that implements a subcommand.
 type Handler = fn(&Arguments) -> Result<(), Failure>;
 
 static PROGRAM: CliSpec<Handler> = CliSpec {
@@ -175,13 +175,13 @@ static PROGRAM: CliSpec<Handler> = CliSpec {
     takes_beginnings: true,
 };
 
-/// Scripts that complete commands and flags in a shell.
+/// Prints the completion script for the given shell.
 fn completion(arguments: &Arguments) -> Result<(), Failure> {
     output::write(&PROGRAM.completion(&arguments.positional[0]));
     Ok(())
 }
 
-/// The etcdutl that this one equals, in the lines that tools read.
+/// Prints the emulated etcdutl version, in the format that scripts parse.
 fn version(_: &Arguments) -> Result<(), Failure> {
     output::write(&format!(
         "etcdutl version: {ETCD_VERSION}\nAPI version: 3.7\n"

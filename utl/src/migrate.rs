@@ -1,6 +1,6 @@
-//! `migrate`: another storage version in a data directory's image, for an etcd that is newer or older.
+//! `migrate`: changes the storage version of a data directory, for use with a newer or older etcd.
 //!
-//! Between 3.5 and 3.7 the storage differs by nothing but what it says of its version: 3.5 says none.
+//! The storage formats of 3.5 to 3.7 differ only in the stored version field, which 3.5 lacks.
 
 use quorate_core::apply::entry;
 use quorate_core::disk::Disk as _;
@@ -22,7 +22,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Version(u64, u64);
 
-/// The first storage that says its version.
+/// The first etcd version that records a storage version in its database.
 const FIRST_WITH_STORAGE_VERSION: Version = Version(3, 6);
 const OLDEST: Version = Version(3, 5);
 const NEWEST: Version = Version(3, 7);
@@ -144,7 +144,8 @@ fn detect_version(format: &StorageFormat) -> Result<Version, Failure> {
     }
 }
 
-/// Whether one can go from the one to the other, in etcd's words if not.
+/// Checks that a migration from `current` to `target` is possible, and otherwise returns etcd's
+/// error message.
 fn check_migration(
     current: Version,
     target: Version,
@@ -156,7 +157,8 @@ fn check_migration(
     }
     let highest = current.max(target);
     if highest > NEWEST {
-        // Steps are looked at one by one, from where it is.
+        // etcd migrates one minor version at a time from `current`, and reports the first version
+        // that it does not know.
         let unknown = if current > NEWEST {
             current
         } else {
@@ -173,8 +175,9 @@ fn check_migration(
     }
 }
 
-/// The version of etcd that the log's entries need, as far as it is 3.6 or newer: no request that is in use needs
-/// more than 3.5; the one that is there to try this out says itself what it needs.
+/// Returns the minimum etcd version that the WAL's entries require, if any entry specifies one.
+/// Ordinary requests need at most 3.5, so only `DowngradeVersionTestRequest`, which carries its own
+/// version, is considered.
 fn version_required_by_wal(
     disk: &quorate_server::disk::MmapDisk,
 ) -> Result<Option<Version>, Failure> {
@@ -219,7 +222,8 @@ mod tests {
 
     use super::*;
 
-    /// What a log needs that holds this entry, committed, and perhaps a snapshot record after it.
+    /// Returns the version required by a WAL with one committed entry, optionally followed by a
+    /// snapshot record.
     fn required_version(content: Vec<u8>, has_snapshot: bool) -> Option<Version> {
         let directory = tempfile::tempdir().unwrap();
         let disk = MmapDisk::open(directory.path()).unwrap();
@@ -253,7 +257,7 @@ mod tests {
         }
         log.sync().unwrap();
         drop(log);
-        version_required_by_wal(&disk).expect("it can be read")
+        version_required_by_wal(&disk).unwrap()
     }
 
     #[test]

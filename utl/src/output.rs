@@ -1,4 +1,4 @@
-//! What answers look like, in each of etcdutl's forms.
+//! Prints command results in etcdutl's output formats.
 
 use std::io::Write as _;
 
@@ -6,7 +6,7 @@ use quorate_etcd_cli::table::draw;
 
 use crate::failure::{Exit, Failure};
 
-/// etcdutl's forms of output that it can print anything in.
+/// The `--write-out` formats that can be printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Simple,
@@ -15,22 +15,23 @@ pub(crate) enum Format {
     Table,
 }
 
-/// One column, field or JSON member of an answer.
+/// One value of a command's result, with its label in each output format.
 pub(crate) struct Cell {
-    /// The column's title in a table.
+    /// The column heading in the `table` format.
     pub(crate) column: &'static str,
-    /// The name in `fields`.
+    /// The field name in the `fields` format.
     pub(crate) field: &'static str,
-    /// The name in JSON.
+    /// The key in the `json` format.
     pub(crate) json: &'static str,
-    /// The value for people.
+    /// The human-readable value, for the `simple` and `table` formats.
     pub(crate) display: String,
-    /// The value for programs, as JSON.
+    /// The JSON-encoded value, for the `json` and `fields` formats.
     pub(crate) value: String,
 }
 
 impl Format {
-    /// `--write-out`. etcdutl takes `protobuf`, and then has nothing to print in it.
+    /// Parses `--write-out`. etcdutl recognizes `protobuf`, but cannot print any result in that
+    /// format.
     pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
         match name {
             "simple" => Ok(Self::Simple),
@@ -45,7 +46,7 @@ impl Format {
         }
     }
 
-    /// Prints one answer.
+    /// Prints one result to stdout.
     pub(crate) fn print(self, cells: &[Cell]) {
         let text = match self {
             Self::Simple => {
@@ -73,7 +74,7 @@ impl Format {
     }
 }
 
-/// Writes to stdout. A closed pipe is no reason to fail.
+/// Writes to stdout, ignoring errors such as a closed pipe.
 pub(crate) fn write(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

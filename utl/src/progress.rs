@@ -1,18 +1,19 @@
-//! How far long work is, on stderr: one line that changes on a terminal, and lines now and then elsewhere.
+//! Reports the progress of long operations on stderr. A terminal gets one line that is updated in
+//! place; other outputs get periodic lines.
 
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
 
-/// Work that is shorter says nothing.
+/// Operations that finish within this time print no progress.
 const INITIAL_DELAY: Duration = Duration::from_secs(2);
 
-/// How often it is told to a file.
+/// The interval between progress lines when stderr is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often it is told to a person.
+/// The interval between updates when stderr is a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One piece of work, of which `total` is known.
+/// A progress indicator for an operation whose total size is known.
 #[derive(Debug)]
 pub(crate) struct Progress {
     label: &'static str,
@@ -25,7 +26,7 @@ pub(crate) struct Progress {
     is_terminal: bool,
 }
 
-/// What is counted.
+/// The unit in which progress is counted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Unit {
     Bytes,
@@ -47,7 +48,7 @@ impl Progress {
         }
     }
 
-    /// So much more is done.
+    /// Advances the progress by `amount`, and prints it if an update is due.
     pub(crate) fn add(&mut self, amount: u64) {
         self.done += amount;
         let now = Instant::now();
@@ -62,7 +63,7 @@ impl Progress {
         self.next_report = now + interval;
         self.is_shown = true;
         let text = self.text(now.duration_since(self.started));
-        // It may be closed.
+        // Ignore errors, because stderr may be closed.
         let _ = write!(stderr(), "{prefix}{text}{suffix}");
     }
 

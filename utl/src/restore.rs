@@ -1,8 +1,8 @@
-//! `snapshot restore`: a backup becomes the first data directory of a member of a new cluster.
+//! `snapshot restore`: creates the data directory of a member of a new cluster from a snapshot.
 //!
-//! The backup is read once to be copied and, beside that, once for its digest, and is not kept in memory. The directory
-//! becomes one that a member starts on when both have come to their end; what was made of a bad backup, or before a disk
-//! failed, is removed again.
+//! The snapshot is streamed, not held in memory: one thread copies it while another verifies its
+//! SHA-256 digest. The directory becomes startable only after both have finished. If the snapshot
+//! is corrupt or a write fails, the partial output is removed.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -28,13 +28,14 @@ use crate::{files, log};
 
 const DIGEST_BYTES: usize = 32;
 
-/// An image ends with a sector, so that a rest says that a digest follows.
+/// A database's length is a multiple of this size, so a remainder of 32 bytes indicates an appended
+/// digest.
 const SECTOR_BYTES: usize = 512;
 
-/// How much is read at a time for the digest.
+/// The size of each read while computing the digest.
 const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 
-/// How much of the backup may be in memory.
+/// The snapshot's mapped pages are released after this many bytes are read, to bound memory use.
 const RELEASE_BYTES: usize = 16 << 20;
 
 pub(crate) const BUMP_REVISION: Flag = Flag::new(
@@ -138,7 +139,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (members, identity) = initial_members(arguments).map_err(Failure::general)?;
     let destination = Destination::from_arguments(arguments)?;
     let mut fields = destination.log_fields(file);
-    // Go's bbolt reserves that much; a map needs no more than the file here.
+    // This flag is only logged. bbolt reserves a map of this size, but Quorate maps just the file.
     let map_size = arguments.uint("initial-memory-map-size").to_string();
     fields.push(("initial-memory-map-size", map_size));
     log::line("info", "restoring snapshot", &fields);
@@ -154,7 +155,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             members,
             identity,
         );
-        // A bad digest says more than what it has led to.
+        // Report a digest mismatch first, because it is the root cause of any other error.
         let restored = monitor.wait_for_digest().and(restored);
         if restored.is_err() {
             destination.clean_up();
@@ -166,7 +167,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Clients must not go on from revisions that are skipped.
+/// Requires `--bump-revision` and `--mark-compacted` to be used together, so that clients cannot
+/// resume from a skipped revision.
 pub(crate) fn check_bump(arguments: &Arguments) -> Result<(), Failure> {
     if (arguments.uint("bump-revision") > 0) != arguments.is_set("mark-compacted") {
         return Err(Failure::arguments(
@@ -206,7 +208,8 @@ fn restore(
     };
     match &replayed {
         Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
-        // A saved snapshot keeps etcdutl's IDs: there is one file, and it does not change.
+        // Keep etcdutl's member IDs for a saved snapshot: it is immutable, so every member restores
+        // the same state.
         None if source.has_digest() => {}
         None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
@@ -222,8 +225,8 @@ fn restore(
     Ok(revision)
 }
 
-/// Replays the WAL on a file copied from a data directory, or warns that the file may be stale.
-/// A saved snapshot, which has a digest, is restored as it is.
+/// Replays the WAL on top of a database copied from a data directory, or warns that the database
+/// may be stale. A saved snapshot, which has a digest, is restored as is by default.
 fn replay_wal(
     source: &SnapshotFile,
     backup: &Backup,
@@ -266,9 +269,10 @@ fn replay_wal(
     }
 }
 
-/// Makes the member IDs of a cluster of several depend on the restored state. Members restored to
-/// different states would hold different data at the same Raft index, and never converge. With
-/// different IDs they reject each other's messages.
+/// Derives the member IDs of a multi-member cluster from the restored state's fingerprint.
+///
+/// Members restored from different states would hold different data at the same Raft index and
+/// never converge. With different IDs, they reject each other's messages instead.
 pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     if plan.members.len() == 1 {
         return;
@@ -286,7 +290,7 @@ pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     );
 }
 
-/// Where the new cluster begins that is `bump` revisions ahead of the backup.
+/// Returns `latest + bump`, the new cluster's initial revision, and logs the bump as etcdutl does.
 pub(crate) fn bump_revision(latest: Revision, bump: u64) -> Result<Revision, Failure> {
     let latest = latest.0;
     let sum = i64::try_from(bump).map(|bump| latest.checked_add(bump));
@@ -309,12 +313,13 @@ pub(crate) fn bump_revision(latest: Revision, bump: u64) -> Result<Revision, Fai
     Ok(Revision(revision))
 }
 
-/// The members of the new cluster, and the one that the directory is for; checked as a starting member checks them.
+/// Returns the new cluster's members and the restored member's IDs. The flags are validated as they
+/// are at server startup.
 pub(crate) fn initial_members(
     arguments: &Arguments,
 ) -> Result<(Vec<MemberRecord>, Metadata), String> {
     let Outcome::Run(mut config) = config::parse(&[], &[]) else {
-        unreachable!("a member starts without any flag");
+        unreachable!("the default server configuration is valid");
     };
     arguments.text("name").clone_into(&mut config.name);
     config.initial_advertise_peer_urls =
@@ -331,13 +336,13 @@ pub(crate) fn initial_members(
     })
 }
 
-/// A backup's file.
+/// An open, memory-mapped snapshot file.
 struct SnapshotFile {
     file: File,
     mapped: Mapped,
-    /// Without the digest behind it.
+    /// The length of the database, excluding the trailing digest.
     database_bytes: usize,
-    /// The digest, if it is to be checked.
+    /// The expected SHA-256 digest, or `None` with `--skip-hash-check`.
     digest: Option<Vec<u8>>,
 }
 
@@ -376,7 +381,7 @@ impl SnapshotFile {
         self.database_bytes < self.mapped.bytes().len()
     }
 
-    /// Begins to read it.
+    /// Starts verifying the digest on a background thread, and returns the monitor for the restore.
     fn start_reading<'scope, 'env>(
         &'env self,
         scope: &'scope Scope<'scope, 'env>,
@@ -391,7 +396,8 @@ impl SnapshotFile {
         }
     }
 
-    /// Reads the file and not the map, so that what it has seen takes no memory.
+    /// Verifies the SHA-256 digest. Reads the file instead of the map, to avoid adding to resident
+    /// memory.
     fn check_digest(&self, expected: &[u8]) -> Result<(), Failure> {
         let mut hasher = Sha256::new();
         let mut chunk = vec![0; DIGEST_CHUNK_BYTES];
@@ -415,19 +421,20 @@ impl SnapshotFile {
     }
 }
 
-/// A backup that is being read.
+/// Monitors a restore: releases mapped pages as they are read, and lets the restore finish only if
+/// the digest matches.
 struct ReadMonitor<'scope, 'env> {
     mapped: &'env Mapped,
-    /// Bytes read since memory was given back.
+    /// Bytes read since the mapped pages were last released.
     unreleased_bytes: usize,
-    /// The thread that computes the digest.
+    /// The thread that verifies the digest, until it is joined.
     digest_thread: Option<ScopedJoinHandle<'scope, Result<(), Failure>>>,
-    /// What that came to, if it is bad.
+    /// The error from digest verification, if it failed.
     failure: Option<Failure>,
 }
 
 impl ReadMonitor<'_, '_> {
-    /// Waits for the digest; its failure is told once.
+    /// Waits for digest verification. A failure is returned only by the first call.
     fn wait_for_digest(&mut self) -> Result<(), Failure> {
         self.may_end();
         self.failure.take().map_or(Ok(()), Err)
@@ -445,14 +452,14 @@ impl RestoreObserver for ReadMonitor<'_, '_> {
 
     fn may_end(&mut self) -> bool {
         if let Some(digest) = self.digest_thread.take() {
-            let checked = digest.join().expect("to compute a digest cannot fail");
+            let checked = digest.join().expect("the digest thread does not panic");
             self.failure = checked.err();
         }
         self.failure.is_none()
     }
 }
 
-/// Bytes as Go prints a slice of them.
+/// Formats bytes as Go prints a byte slice, such as `[1 2 3]`.
 fn format_go_bytes(bytes: &[u8]) -> String {
     let values: Vec<String> = bytes.iter().map(u8::to_string).collect();
     format!("[{}]", values.join(" "))

@@ -1,7 +1,9 @@
-//! `sizing`: how much memory, disk and quota a member needs. etcdutl has no such command.
+//! `sizing`: estimates the memory, disk space and quota that a member needs. etcdutl has no such
+//! command.
 //!
-//! Nothing here knows how the store keeps its data: they are put into one, and it is looked at how much memory that takes.
-//! For `--nodes` these are the objects of a Kubernetes cluster, a sample of which is made and scaled.
+//! The command loads the data into a real store and measures it, so the estimate makes no
+//! assumptions about the store's layout. For `--nodes`, it generates a sample of Kubernetes objects
+//! and scales the result.
 
 use std::fs::File;
 
@@ -18,26 +20,28 @@ use crate::failure::Failure;
 use crate::output::{self, Cell, Format};
 use crate::progress::{Progress, Unit};
 
-/// What a member takes without data.
+/// The memory that a member uses with an empty store.
 const BASE_MEMORY_BYTES: u64 = 8 << 20;
 
-/// Entries that a leader keeps for its followers.
+/// The memory for the Raft entries that a leader caches for its followers.
 const LOG_CACHE_BYTES: u64 = 16 << 20;
 
-/// Room for requests, answers, backups and watchers beside the data.
+/// Memory headroom for requests, responses, backups and watchers.
 const HEADROOM_BYTES: u64 = 512 << 20;
 
-/// A file of the log, and how many there are beside those since the last checkpoint.
+/// The size of a WAL segment. The estimate allows for [`EXTRA_SEGMENTS`] of them beyond the WAL
+/// written since the last checkpoint.
 const SEGMENT_BYTES: u64 = 64_000_000;
 const EXTRA_SEGMENTS: u64 = 3;
 
-/// A checkpoint is written when the log since the last one is as long as the data, but not before this.
+/// A member writes a checkpoint when the WAL has grown by the size of the data, or by this minimum
+/// if that is larger.
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 20;
 
-/// The default of `--quota-backend-bytes`, and the most that etcd advises.
+/// The default of `--quota-backend-bytes`, and the smallest quota that this command recommends.
 const QUOTA_MIN: u64 = 2 << 30;
 
-/// Nodes of which all objects are made.
+/// The number of Kubernetes nodes whose objects are generated before scaling.
 const SAMPLE_NODES: u64 = 100;
 
 const GIB: u64 = 1 << 30;
@@ -69,16 +73,16 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
 ];
 
-/// What data take.
+/// The measured size of a data set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DataSize {
-    /// In memory.
+    /// Bytes in memory, after compression.
     memory: u64,
-    /// Against the quota, which is the length of an image.
+    /// Bytes in a checkpoint, which is the size that counts against the quota.
     checkpoint: u64,
 }
 
-/// What a member needs.
+/// The estimated resource requirements of one member, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Requirements {
     memory_used: u64,
@@ -140,9 +144,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 impl Requirements {
     fn estimate(data_size: DataSize) -> Self {
         let memory_used = BASE_MEMORY_BYTES + data_size.memory;
-        // The data may grow by half before the next look.
+        // Allow the data to grow by 50% before the operator resizes the member.
         let grown = data_size.checkpoint / 2 * 3;
-        // After a burst of writes.
+        // After a burst of writes, up to this many bytes are waiting to be compressed.
         let uncompressed = grown.min(COMPRESSION_BACKLOG_BYTES_MAX as u64);
         Self {
             memory_used,
@@ -151,7 +155,7 @@ impl Requirements {
                 + data_size.memory / 2
                 + uncompressed
                 + HEADROOM_BYTES,
-            // The image, the next one beside it, and the log.
+            // The current checkpoint, the next one while it is written, and the WAL.
             disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + EXTRA_SEGMENTS * SEGMENT_BYTES,
             quota: (2 * data_size.checkpoint)
                 .div_ceil(GIB)
@@ -175,7 +179,7 @@ impl Requirements {
     }
 }
 
-/// The data of an image.
+/// Loads a snapshot or checkpoint file and measures its data.
 fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
     let failed = |error: std::io::Error| Failure::general(format!("{path}: {error}"));
     let mapped = File::open(path)
@@ -190,7 +194,8 @@ fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
     })
 }
 
-/// The objects of so many nodes, with the history that Kubernetes keeps for ten minutes.
+/// Estimates the data size of a Kubernetes cluster with `nodes` nodes, including the ten minutes of
+/// history that Kubernetes retains.
 fn measure_kubernetes(nodes: u64, pods: u64, pod_bytes: u64) -> DataSize {
     let mut store = Store::new();
     let empty = store.size_bytes();
@@ -216,7 +221,7 @@ fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
             txn.end();
         }
     };
-    // Its lease is renewed every ten seconds, its status written every five minutes.
+    // A node renews its Lease every ten seconds and updates its status every five minutes.
     put(
         format!("/registry/leases/kube-node-lease/node-{node}"),
         500,
@@ -245,7 +250,8 @@ fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
     }
 }
 
-/// Fields as objects have them: names that all share, and values that differ.
+/// Generates a value that compresses like a Kubernetes object: repeated field names with varying
+/// values.
 fn sample_object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
     let mut text = format!("k8s\0{key}\n");
     let mut state = revision + 1;
@@ -274,7 +280,7 @@ fn sample_object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// What the data take once a member has packed them.
+/// Compresses the store's values and returns its memory use.
 fn compressed_bytes(view: &View) -> u64 {
     let mut compressor = view.compressor();
     while compressor.step() {}

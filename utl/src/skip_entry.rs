@@ -1,7 +1,8 @@
-//! `skip-entry`: gets a member past a log entry that its version cannot apply. etcdutl has no such command.
+//! `skip-entry`: replaces a Raft log entry that this version cannot apply with a no-op. etcdutl has
+//! no such command.
 //!
-//! The entry stays where it is and loses its content. An entry that can be applied is never touched, so that a wrong
-//! index does no harm, and a second run finds nothing to do.
+//! The entry keeps its index and term. An entry that can be applied is never modified, so a wrong
+//! index is harmless, and the command is idempotent.
 
 use bytes::Bytes;
 use quorate_core::apply::entry;
@@ -48,7 +49,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "the WAL has no entry at index {index} that remains to be applied; nothing was changed"
         ))
     })?;
-    // The log's files are locked as long as it is open, or something of them is mapped.
+    // Copy the payload: the WAL's files stay locked while the WAL is open or any part of them is
+    // mapped.
     let content = Bytes::copy_from_slice(&found.payload());
     found.data = found.data.map(|_| content.clone());
     drop(recovered);

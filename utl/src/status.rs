@@ -1,4 +1,4 @@
-//! `snapshot status`: what is in an image, after all of it was found good.
+//! `snapshot status`: verifies a snapshot file and prints its hash, revision, key count and size.
 
 use quorate_core::offline;
 use quorate_etcd_cli::cobra::Arguments;
@@ -58,7 +58,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Damage in the words of etcdutl, which counts; the first one is enough to refuse a backup.
+/// Reports a corrupt snapshot in etcdutl's wording. The error count is always 1, because
+/// verification stops at the first error.
 pub(crate) fn integrity_error(error: &impl std::fmt::Display) -> Failure {
     Failure::general(format!(
         "snapshot file integrity check failed. 1 errors found.\n{error}"

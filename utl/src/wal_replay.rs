@@ -18,17 +18,17 @@ use quorate_server::disk::Mapped;
 
 use crate::files;
 
-/// The state after the replay.
+/// The result of replaying a WAL on top of a checkpoint.
 pub(crate) struct Replayed {
     pub(crate) state: Replay,
-    /// How many entries the checkpoint lacked.
+    /// The number of WAL entries that were applied on top of the checkpoint.
     pub(crate) entries: usize,
 }
 
-/// The WAL directory next to a checkpoint that still has its original name: `../wal` as in a data
+/// Finds the WAL directory for a checkpoint that is still named `db`: either `../wal`, as in a data
 /// directory, or `wal` in the same directory.
 pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
-    // As given first, because `snap` may be a link to another volume.
+    // Try the unresolved path first, because `snap` may be a symbolic link to another volume.
     let paths = [
         std::path::absolute(checkpoint).ok(),
         files::resolve(checkpoint).ok(),

@@ -1,13 +1,14 @@
-//! One greedy client beside ordinary ones, and what its calls cost theirs.
+//! Noisy-neighbor benchmark: measures how much one high-volume client raises the latency of other
+//! clients.
 //!
 //! ```text
 //!   core A: the server
-//!   core B: ordinary clients: each makes a call every ten milliseconds  ──►  how long these take
-//!           the greedy client: as often as one of them makes one call, it makes fifty at once
+//!   core B: normal clients, each sending one request per 10 ms  ──►  measured latency
+//!           the greedy client, sending a burst of 50 requests per 10 ms
 //! ```
 //!
-//! So what clients take of the machine is not taken from the server. Two servers take turns, and the one that waits is
-//! stopped.
+//! The clients have their own core, so they take no CPU time from the server. With two servers,
+//! rounds alternate and the idle server is paused.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,26 +30,26 @@ use crate::cluster::Cluster;
 use crate::http2::{Connection, EventKind};
 use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
 
-/// Ordinary clients.
+/// The number of normal clients.
 const CLIENTS: u64 = 8;
 
-/// An ordinary client makes one call in each such time, at any moment of it.
+/// A normal client sends one request per interval, at a random offset.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
-/// In the store.
+/// The number of keys in the store.
 const KEYS: u64 = 10_000;
 
-/// What the greedy client asks for, one kind at a time.
+/// The greedy client's workloads, each measured separately.
 const GREEDY_WORKLOADS: [Workload; 3] = [
     Workload::Put,
     Workload::LinearizableGet,
     Workload::Range(100),
 ];
 
-/// The greedy client makes no more calls while so many times as many as it makes at once are not answered.
+/// The greedy client skips a burst while this many bursts' worth of requests are in flight.
 const BURSTS_IN_FLIGHT_MAX: usize = 20;
 
-/// Which servers, and how greedy.
+/// Options of the `greedy` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Server binary to measure.
@@ -87,7 +88,8 @@ struct Server {
     address: String,
 }
 
-/// The 99th percentiles of ordinary calls without and with the greedy client, in milliseconds, and what that one got.
+/// The p99 latency of the normal clients without and with the greedy client, and the greedy
+/// client's throughput.
 #[derive(Clone, Copy)]
 struct Round {
     p99_alone_ms: f64,
@@ -95,9 +97,9 @@ struct Round {
     greedy_per_second: f64,
 }
 
-/// Measures and prints.
+/// Runs the benchmark and prints the results.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    // The servers are started from here, and stay on this core, too.
+    // The server processes inherit this CPU affinity.
     pin_to_core(options.server_core)?;
     let directory = TempDir::new().map_err(|error| error.to_string())?;
     let mut servers = Vec::new();
@@ -178,7 +180,12 @@ impl Server {
                 None => run_greedy_client(&self.address, work, options.times, end),
             });
             let contended = self.normal_clients_p99_ms(end);
-            (contended, greedy.join().expect("no panic"))
+            (
+                contended,
+                greedy
+                    .join()
+                    .expect("the greedy client's thread does not panic"),
+            )
         });
         let calls = calls.map_err(|error| error.to_string())?;
         Ok(Round {
@@ -188,7 +195,7 @@ impl Server {
         })
     }
 
-    /// What the ordinary clients see until then: the 99th percentile of all their calls.
+    /// Runs the normal clients until `end`, and returns the p99 latency of all their requests.
     fn normal_clients_p99_ms(&self, end: Instant) -> Result<f64, String> {
         let latency: Vec<_> = thread::scope(|scope| {
             let clients = (0..CLIENTS).map(|number| {
@@ -199,18 +206,21 @@ impl Server {
             });
             let clients: Vec<_> = clients.collect();
             let ended = clients.into_iter().map(|client| client.join());
-            ended.map(|latency| latency.expect("no panic")).collect()
+            ended
+                .map(|latency| latency.expect("client threads do not panic"))
+                .collect()
         });
-        let mut sum = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+        let mut sum =
+            Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
         for latency in latency {
             let latency = latency.map_err(|error| error.to_string())?;
-            sum.add(latency).expect("equal bounds");
+            sum.add(latency).expect("the histograms have equal bounds");
         }
         Ok(sum.value_at_quantile(0.99) as f64 / 1_000.0)
     }
 }
 
-/// An ordinary client: puts and gets by turns. Gives the microseconds that they took.
+/// Alternates puts and gets until `end`. Returns their latencies in microseconds.
 fn run_normal_client(address: &str, number: u64, end: Instant) -> io::Result<Histogram<u64>> {
     let mut connection = Connection::open(address, false)?;
     let works = [Workload::Put, Workload::LinearizableGet];
@@ -218,12 +228,14 @@ fn run_normal_client(address: &str, number: u64, end: Instant) -> io::Result<His
         let method = connection.method(work.path(), &[]);
         (method, work.requests(number, CLIENTS, KEYS))
     });
-    let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+    let mut latency =
+        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
     let mut events = Vec::new();
     let mut random = SmallRng::seed_from_u64(number);
     let mut due = Instant::now();
     while due < end {
-        // In step with the greedy client it would meet every burst, or none.
+        // Add jitter. In lockstep with the greedy client, this client would hit either every burst
+        // or none.
         let moment = due + REQUEST_INTERVAL.mul_f64(random.random());
         thread::sleep(moment.saturating_duration_since(Instant::now()));
         works.reverse();
@@ -246,13 +258,18 @@ fn run_normal_client(address: &str, number: u64, end: Instant) -> io::Result<His
             ));
         }
         let took = started.elapsed().as_micros();
-        latency.saturating_record(u64::try_from(took).expect("a short wait").max(1));
+        latency.saturating_record(
+            u64::try_from(took)
+                .expect("the latency fits in a u64")
+                .max(1),
+        );
         due = Instant::now().max(due + REQUEST_INTERVAL);
     }
     Ok(latency)
 }
 
-/// The greedy client. Gives how many of its calls were answered.
+/// Sends a burst of `times` requests per interval until `end`. Returns the number of completed
+/// requests.
 fn run_greedy_client(address: &str, work: Workload, times: usize, end: Instant) -> io::Result<u64> {
     let mut connection = Connection::open(address, false)?;
     let method = connection.method(work.path(), &[]);

@@ -1,5 +1,6 @@
-//! The cheap client's load on one server: a thread for each connection. Also as a command of its own, for looking at
-//! a server with a profiler while it works.
+//! Load generator that runs the low-overhead client with one thread per connection.
+//!
+//! It is also available as the `load` subcommand, which is useful for profiling a running server.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use hdrhistogram::Histogram;
 use super::workload::{self, Workload};
 use super::{figures_of, process, raw};
 
-/// One kind of load on a server that runs already.
+/// Options of the `load` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Client address of the server.
@@ -57,7 +58,7 @@ impl Kind {
     }
 }
 
-/// Loads a server and prints what it took.
+/// Sends load to a running server and prints throughput, latency and resource use.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let started = Instant::now();
     let work = options.work.work();
@@ -102,7 +103,8 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Loads a server; the answer holds microseconds. A refused request is an error.
+/// Runs `work` against `address` with `in_flight` requests per connection. Returns the latencies in
+/// microseconds, or an error if any request was rejected.
 pub(super) fn drive(
     address: &str,
     work: Workload,
@@ -126,10 +128,11 @@ pub(super) fn drive(
             .collect();
         threads
             .into_iter()
-            .map(|thread| thread.join().expect("no panic"))
+            .map(|thread| thread.join().expect("client threads do not panic"))
             .collect()
     });
-    let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+    let mut latency =
+        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
     for stats in results {
         let stats = stats.map_err(|error| error.to_string())?;
         if stats.rejected > 0 {
@@ -139,7 +142,9 @@ pub(super) fn drive(
                 stats.succeeded + stats.rejected
             ));
         }
-        latency.add(stats.latency).expect("equal bounds");
+        latency
+            .add(stats.latency)
+            .expect("the histograms have equal bounds");
     }
     Ok(latency)
 }

@@ -1,8 +1,10 @@
-//! The side-by-side benchmark: both servers on this machine, the same load from the same client, ratios.
+//! The `compare` benchmark: runs the same workloads against Quorate and etcd on this machine and
+//! reports ratios.
 //!
-//! Rounds alternate between the servers, so that a disturbance of the machine hits both; each figure is the median of
-//! its rounds. Two clients are used: one that costs almost nothing (`raw`), which shows the server, and tonic's own
-//! (`ordinary`), which shows what a usual program gets on the same cores, in plain text and by TLS.
+//! Rounds alternate between the servers, so noise on the machine affects both, and each result is
+//! the median of its rounds. The low-overhead client (`raw`) shows the server's limits. The tonic
+//! client (`tonic_client`) shows what a typical application gets on the same cores, with and
+//! without TLS.
 
 pub(crate) mod greedy;
 mod handshakes;
@@ -28,7 +30,7 @@ use crate::cluster::Cluster;
 use report::Row;
 use workload::Workload;
 
-/// What to measure.
+/// Options of the `compare` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Path to the quorate binary.
@@ -60,15 +62,15 @@ pub(crate) struct Options {
     directory: Option<PathBuf>,
 }
 
-/// A server under measurement.
+/// A running Quorate or etcd cluster.
 struct ServerUnderTest {
     name: &'static str,
     cluster: Cluster,
-    /// Where the first member speaks TLS.
+    /// The address of the first member's TLS listener.
     tls_address: SocketAddr,
 }
 
-/// What one round showed.
+/// The throughput, latency and server CPU time per request of one round.
 #[derive(Clone, Copy, Debug)]
 struct Figures {
     per_second: f64,
@@ -77,7 +79,7 @@ struct Figures {
     cpu_us: f64,
 }
 
-/// Measures everything and writes the report.
+/// Runs all workloads and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let temporary = std::env::temp_dir().join(format!("quorate-compare-{}", std::process::id()));
     let directory = options.directory.clone().unwrap_or(temporary);
@@ -167,7 +169,7 @@ async fn start(
     Ok(server)
 }
 
-/// Waits for the first linearizable read; returns how long it took.
+/// Waits until the first member serves a linearizable read. Returns the wait in seconds.
 async fn wait_for_read(server: &ServerUnderTest) -> Result<f64, String> {
     let started = Instant::now();
     let url = server.cluster.client_urls()[0].clone();
@@ -200,7 +202,8 @@ impl ServerUnderTest {
         self.processes().into_iter().map(process::cpu_seconds).sum()
     }
 
-    /// The first member's address: the load goes to one member, as a client's does.
+    /// Returns the client address of the first member, which receives all load, as with a single
+    /// real client.
     fn address(&self) -> String {
         self.cluster.client_urls()[0]
             .trim_start_matches("http://")
@@ -208,7 +211,7 @@ impl ServerUnderTest {
     }
 }
 
-/// One kind of load against both, in turns.
+/// Measures one workload with the low-overhead client, alternating between the servers.
 async fn compare(
     options: &Options,
     ours: &ServerUnderTest,
@@ -228,7 +231,7 @@ async fn compare(
     Ok(())
 }
 
-/// Calls of the ordinary client, in plain text and by TLS.
+/// Measures one workload with the tonic client, with and without TLS.
 async fn compare_tonic(
     options: &Options,
     ours: &ServerUnderTest,
@@ -257,7 +260,7 @@ async fn compare_tonic(
     .await
 }
 
-/// A load that is made of tasks on this thread, against both in turns.
+/// Measures a workload that runs as async tasks on this thread, alternating between the servers.
 async fn compare_tasks(
     options: &Options,
     ours: &ServerUnderTest,
@@ -278,13 +281,14 @@ async fn compare_tasks(
         }
     }
     push_rows(label, &figures, rows);
-    // Near one, the rate is all that this thread can ask for.
+    // If the client uses nearly a whole core, the client limits the throughput, not the server.
     let label = format!("{label}: client CPU");
     eprintln!("{}", Row::from_rounds(label, "cores", cores, false));
     Ok(())
 }
 
-/// The rows of one load, from our rounds and from etcd's.
+/// Appends the throughput, latency and CPU rows of one workload. `rounds` holds Quorate's results,
+/// then etcd's.
 fn push_rows(label: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
     let mut push = |name: &str, unit, figure: fn(&Figures) -> f64, more_is_better| {
         let rounds = rounds.each_ref().map(|it| it.iter().map(figure).collect());
@@ -298,7 +302,7 @@ fn push_rows(label: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
     push(": server CPU", "us/op", |it| it.cpu_us, false);
 }
 
-/// One round of the cheap client.
+/// Runs one round with the low-overhead client.
 fn round(
     options: &Options,
     server: &ServerUnderTest,
@@ -309,7 +313,8 @@ fn round(
     let duration = Duration::from_secs(options.seconds);
     let until = Instant::now() + duration;
     let cpu = server.cpu_seconds();
-    let per_connection = in_flight / usize::try_from(connections).expect("few connections");
+    let per_connection =
+        in_flight / usize::try_from(connections).expect("the connection count fits in a usize");
     let latency = load(
         server,
         work,
@@ -321,7 +326,7 @@ fn round(
     Ok(figures_of(&latency, duration, server.cpu_seconds() - cpu))
 }
 
-/// Writes every key once; returns the seconds it took.
+/// Writes every key once. Returns the elapsed time in seconds.
 fn fill(options: &Options, server: &ServerUnderTest) -> Result<f64, String> {
     let started = Instant::now();
     let deadline = started + Duration::from_secs(3600);
@@ -336,7 +341,8 @@ fn fill(options: &Options, server: &ServerUnderTest) -> Result<f64, String> {
     Ok(started.elapsed().as_secs_f64())
 }
 
-/// The cheap client's load on a subject.
+/// Runs `work` against a server with the low-overhead client. Returns the latencies in
+/// microseconds.
 fn load(
     server: &ServerUnderTest,
     work: Workload,
@@ -383,7 +389,8 @@ fn memory(label: &str, ours: &ServerUnderTest, etcd: &ServerUnderTest) -> Row {
     )
 }
 
-/// Kills all members and starts them again; returns the seconds until the first one answers.
+/// Kills and restarts all members. Returns the seconds until the first member serves a linearizable
+/// read.
 async fn restart(server: &mut ServerUnderTest) -> Result<f64, String> {
     for number in 0..server.cluster.size() {
         server.cluster.kill(number);

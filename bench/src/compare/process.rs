@@ -1,14 +1,15 @@
-//! What a server's process costs, read from `/proc`.
+//! Reads the CPU time and memory use of a process from `/proc`.
 
 use std::fs;
 
-/// Clock ticks per second in `/proc/PID/stat`; 100 on every Linux that runs etcd.
+/// Clock ticks per second in `/proc/PID/stat`. The value is 100 on every Linux platform that etcd
+/// runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Seconds of CPU that a process has used, in user and system mode.
+/// Returns the user and system CPU time of a process, in seconds.
 pub(crate) fn cpu_seconds(process: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // The name, in parentheses, may hold anything; the numbers come after it.
+    // The process name, in parentheses, may contain any character. The numeric fields follow it.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let fields: Vec<_> = after_name.split_whitespace().collect();
     let ticks = |at: usize| {
@@ -20,25 +21,25 @@ pub(crate) fn cpu_seconds(process: u32) -> f64 {
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
-/// Seconds of CPU that the calling thread has used.
+/// Returns the CPU time of the calling thread, in seconds.
 pub(crate) fn thread_cpu_seconds() -> f64 {
     let times = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanoseconds = times.split(' ').next().and_then(|time| time.parse().ok());
     nanoseconds.unwrap_or(0.0) / 1e9
 }
 
-/// From now on only memory counts that is held from now on.
+/// Resets the peak resident set size of a process to its current value.
 pub(crate) fn reset_peak(process: u32) {
-    // Where the kernel has no such switch, the peak is that of the process's whole life.
+    // If the kernel lacks `clear_refs`, the peak covers the whole lifetime of the process.
     let _ = fs::write(format!("/proc/{process}/clear_refs"), "5");
 }
 
-/// The most resident memory that a process has held, in bytes; 0 if it is gone.
+/// Returns the peak resident set size of a process in bytes, or 0 if the process has exited.
 pub(crate) fn peak_bytes(process: u32) -> u64 {
     status_bytes(process, "VmHWM:")
 }
 
-/// Resident memory in bytes without mapped files: what the process itself holds.
+/// Returns the resident set size of a process in bytes, as (total, excluding mapped files).
 pub(crate) fn resident_bytes(process: u32) -> (u64, u64) {
     let field = |name| status_bytes(process, name);
     (field("VmRSS:"), field("RssAnon:"))

@@ -1,6 +1,7 @@
-//! The client that costs almost nothing, as a load: requests are encoded once, one thread drives one connection.
+//! A low-overhead load generator in which one thread drives one connection.
 //!
-//! Of the answers it looks at nothing but the end of each stream and whether a message came before it.
+//! Responses are not decoded. A request counts as successful if a message arrives before the end of
+//! its stream.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,16 +11,16 @@ use hdrhistogram::Histogram;
 
 use crate::http2::{Connection, EventKind};
 
-/// What one connection saw.
+/// The results of one connection.
 pub(super) struct ConnectionStats {
-    /// Microseconds.
+    /// Latencies of successful requests, in microseconds.
     pub(super) latency: Histogram<u64>,
     pub(super) succeeded: u64,
     pub(super) rejected: u64,
 }
 
-/// Keeps `in_flight` requests open on a connection until `until` or until `count` were sent, then waits for the last
-/// answers.
+/// Keeps `in_flight` requests outstanding on a new connection until the deadline `until` passes or
+/// `count` requests are sent, then waits for the remaining responses.
 ///
 /// `request` appends one encoded request message to its buffer.
 pub(super) fn run(
@@ -33,11 +34,12 @@ pub(super) fn run(
     let mut connection = Connection::open(address, false)?;
     let method = connection.method(path, &[]);
     let mut stats = ConnectionStats {
-        latency: Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds"),
+        latency: Histogram::new_with_bounds(1, 60_000_000, 3)
+            .expect("the histogram bounds are valid"),
         succeeded: 0,
         rejected: 0,
     };
-    // (stream, when it was sent, whether a message has come), oldest first.
+    // Outstanding requests, oldest first, as (stream ID, send time, whether a message has arrived).
     let mut open: VecDeque<(u32, Instant, bool)> = VecDeque::new();
     let mut events = Vec::new();
     let mut left = count;
@@ -60,11 +62,13 @@ pub(super) fn run(
                 open[at].2 = true;
                 continue;
             }
-            let (_, sent, has_message) = open.remove(at).expect("just found");
+            let (_, sent, has_message) = open
+                .remove(at)
+                .expect("the index comes from a search of the queue");
             if has_message {
                 stats.succeeded += 1;
                 let micros = now.duration_since(sent).as_micros();
-                let micros = u64::try_from(micros).expect("a short wait");
+                let micros = u64::try_from(micros).expect("the latency fits in a u64");
                 stats.latency.saturating_record(micros.max(1));
             } else {
                 stats.rejected += 1;

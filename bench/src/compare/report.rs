@@ -1,11 +1,11 @@
-//! The table and the chart.
+//! Writes benchmark results as a Markdown table, JSON and an SVG chart.
 
 use std::fmt::{self, Write as _};
 use std::path::Path;
 
 use plotters::prelude::*;
 
-/// One line of the table.
+/// One measurement of both servers.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     #[serde(serialize_with = "crate::row_keys::compare")]
@@ -13,14 +13,15 @@ pub(super) struct Row {
     pub(super) unit: &'static str,
     pub(super) ours: f64,
     pub(super) etcd: f64,
-    /// The lowest and the highest ratio of two rounds that followed each other, if there were several.
+    /// The minimum and maximum Quorate-to-etcd ratio over pairs of consecutive rounds. `None` for a
+    /// single round.
     spread: Option<(f64, f64)>,
-    /// Whether a higher number is the better one.
+    /// Whether higher values are better, as for throughput.
     pub(super) more_is_better: bool,
 }
 
 impl Row {
-    /// The medians of our rounds and of etcd's.
+    /// Builds a row from the medians of Quorate's and etcd's rounds.
     pub(super) fn from_rounds(
         label: String,
         unit: &'static str,
@@ -39,7 +40,8 @@ impl Row {
         }
     }
 
-    /// How many times better ours is.
+    /// Returns the factor by which Quorate is better than etcd. A value below 1 means that it is
+    /// worse.
     fn advantage(&self) -> f64 {
         if self.more_is_better {
             self.ours / self.etcd
@@ -49,7 +51,7 @@ impl Row {
     }
 }
 
-/// As a line of the table.
+/// Formats the row as a line of a Markdown table.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -76,7 +78,8 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
-/// Prints the table, and leaves table, figures and chart under a name.
+/// Prints the table, and writes `<name>.md`, `<name>.json` and `<name>.svg` to the `output`
+/// directory.
 pub(super) fn write_report(output: &Path, name: &str, rows: &[Row]) -> Result<(), String> {
     let text = table(rows);
     println!("\n{text}");
@@ -90,7 +93,7 @@ pub(super) fn write_report(output: &Path, name: &str, rows: &[Row]) -> Result<()
     Ok(())
 }
 
-/// The table in Markdown.
+/// Formats the rows as a Markdown table.
 fn table(rows: &[Row]) -> String {
     let mut text = String::from(
         "| measurement | unit | quorate | etcd | quorate / etcd | ratio range |\n|---|---|--:|--:|--:|--:|\n",
@@ -109,16 +112,17 @@ fn format_number(value: f64) -> String {
     }
 }
 
-/// A bar for each row: how many times better ours is, on a logarithmic scale. Bars to the left of 1 are worse.
+/// Draws a bar chart of Quorate's improvement over etcd, on a log scale. A bar to the left of 1x
+/// means that Quorate is worse.
 fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
-    let height = 60 + 26 * u32::try_from(rows.len()).expect("a short table");
+    let height = 60 + 26 * u32::try_from(rows.len()).expect("the row count fits in a u32");
     let area = SVGBackend::new(file, (900, height)).into_drawing_area();
     let fail = |error: &dyn fmt::Display| format!("{}: {error}", file.display());
     area.fill(&WHITE).map_err(|error| fail(&error))?;
     let title = "Improvement over etcd (log scale; right of the line is better)";
     area.draw(&Text::new(title, (20, 16), ("sans-serif", 17)))
         .map_err(|error| fail(&error))?;
-    // One time better is at 480; each doubling is 70 wide.
+    // The 1x line is at x = 480, and each doubling adds 70 pixels.
     let position = |times: f64| 480 + (times.clamp(0.05, 40.0).log2() * 70.0) as i32;
     for (row, top) in rows.iter().zip((48..).step_by(26)) {
         let times = row.advantage();
@@ -142,7 +146,7 @@ fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
         );
         area.draw(&value).map_err(|error| fail(&error))?;
     }
-    let bottom = i32::try_from(height).expect("a small picture") - 8;
+    let bottom = i32::try_from(height).expect("the chart height fits in an i32") - 8;
     let line = PathElement::new(vec![(480, 40), (480, bottom)], BLACK.stroke_width(1));
     area.draw(&line).map_err(|error| fail(&error))?;
     area.present().map_err(|error| fail(&error))

@@ -1,4 +1,5 @@
-//! An ordinary client: tonic's, many tasks on a few connections, as a usual program has it.
+//! Load generator that uses tonic like a typical application, with many tasks sharing a few
+//! connections.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use tonic::transport::{Channel, Endpoint, Error};
 use super::workload::Workload;
 use crate::tls::handshake;
 
-/// Keeps `in_flight` requests open for `duration`; the answer holds microseconds.
+/// Keeps `in_flight` requests outstanding for `duration`. Returns their latencies in microseconds.
 pub(super) async fn run(
     url: &str,
     work: Workload,
@@ -31,22 +32,27 @@ pub(super) async fn run(
     let until = Instant::now() + duration;
     let tasks: Vec<_> = (0..in_flight)
         .map(|number| {
-            let client = clients[usize::try_from(number).expect("small") % clients.len()].clone();
+            let client = clients
+                [usize::try_from(number).expect("the task number fits in a usize") % clients.len()]
+            .clone();
             tokio::spawn(run_task(client, work, number, in_flight, keys, until))
         })
         .collect();
-    let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+    let mut latency =
+        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
     for task in tasks {
         let histogram = task
             .await
             .map_err(|error| fail(&error))?
             .map_err(|status| fail(&status))?;
-        latency.add(histogram).expect("equal bounds");
+        latency
+            .add(histogram)
+            .expect("the histograms have equal bounds");
     }
     Ok(latency)
 }
 
-/// By TLS if the URL says so.
+/// Connects to `url`, with TLS if the scheme is `https`.
 async fn connect(url: &str) -> Result<Channel, Error> {
     let Some(address) = url.strip_prefix("https://") else {
         return Endpoint::from_shared(url.to_owned())?.connect().await;
@@ -60,7 +66,8 @@ async fn connect(url: &str) -> Result<Channel, Error> {
             Ok::<_, io::Error>(TokioIo::new(handshake(stream).await?))
         }
     });
-    // With https:// tonic would want to shake hands itself.
+    // The connector already performs the TLS handshake. With an `https` URL, tonic would attempt
+    // its own.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     endpoint.connect_with_connector(connector).await
 }
@@ -74,7 +81,8 @@ async fn run_task(
     until: Instant,
 ) -> Result<Histogram<u64>, tonic::Status> {
     let mut requests = work.requests(number, clients, keys);
-    let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+    let mut latency =
+        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
     let mut encoded = Vec::new();
     loop {
         let started = Instant::now();
@@ -85,17 +93,19 @@ async fn run_task(
         requests(&mut encoded);
         match work {
             Workload::Put | Workload::Fill => {
-                let put = pb::PutRequest::decode(encoded.as_slice()).expect("just encoded");
+                let put = pb::PutRequest::decode(encoded.as_slice())
+                    .expect("the workload encodes valid requests");
                 client.put(put).await?;
             }
             _ => {
-                let range = pb::RangeRequest::decode(encoded.as_slice()).expect("just encoded");
+                let range = pb::RangeRequest::decode(encoded.as_slice())
+                    .expect("the workload encodes valid requests");
                 client.range(range).await?;
             }
         }
         latency.saturating_record(
             u64::try_from(started.elapsed().as_micros())
-                .expect("a short wait")
+                .expect("the latency fits in a u64")
                 .max(1),
         );
     }

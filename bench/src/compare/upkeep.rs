@@ -1,6 +1,7 @@
-//! What operators do with a large store: backups, restores, restarts, new members. Time and peak memory, side by side.
+//! The `upkeep` benchmark: compares the time and peak memory of backup, restore, restart and adding
+//! a member on a large store.
 //!
-//! Each figure is the median of its rounds, which alternate between the servers, as in the comparison of ordinary load.
+//! Rounds alternate between the servers, and each result is the median of its rounds.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -20,7 +21,7 @@ use super::workload::Workload;
 use super::{Figures, ServerUnderTest, fill, process, report, restart, round, row, start};
 use crate::cluster::free_ports;
 
-/// What to measure.
+/// Options of the `upkeep` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -33,14 +34,14 @@ pub(crate) struct Options {
     etcd_utl: PathBuf,
 }
 
-/// Puts in flight while backups are taken.
+/// The number of concurrent puts during the put measurements.
 const IN_FLIGHT: usize = 64;
-/// How long anything may take.
+/// The timeout for a membership change, and for a new member to catch up.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The key that a new member must have.
+/// The key whose presence shows that a new member has caught up.
 const PROBE_KEY: Bytes = Bytes::from_static(b"probe");
 
-/// A server, its tools, and what was measured.
+/// A running Quorate or etcd cluster, with its binaries and working directory.
 struct Deployment<'a> {
     running: ServerUnderTest,
     server: &'a Path,
@@ -48,14 +49,14 @@ struct Deployment<'a> {
     directory: PathBuf,
 }
 
-/// How long something took, and the most memory that it held meanwhile.
+/// The duration and peak memory of an operation.
 #[derive(Clone, Copy)]
 struct Cost {
     seconds: f64,
     megabytes: f64,
 }
 
-/// Measures everything and writes the report.
+/// Runs all measurements and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let common = &options.common;
     let temporary = std::env::temp_dir().join(format!("quorate-upkeep-{}", std::process::id()));
@@ -127,7 +128,8 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
     Ok(rows)
 }
 
-/// Leaves nothing but the keys: the faster server has taken more puts by now, and would have more to carry.
+/// Discards all history. The faster server has accepted more puts by this point, and would
+/// otherwise have more data to back up.
 async fn compact_and_defragment(deployment: &Deployment<'_>) -> Result<(), String> {
     let fail =
         |error: &dyn std::fmt::Display| format!("{}: compact: {error}", deployment.running.name);
@@ -147,7 +149,7 @@ async fn compact_and_defragment(deployment: &Deployment<'_>) -> Result<(), Strin
     freed.map(drop).map_err(|error| fail(&error))
 }
 
-/// Two rows: the time, and the peak of whose memory counts.
+/// Appends two rows for an operation: its median duration, and the median peak memory of `process`.
 fn push_cost_rows(label: &str, process: &str, costs: &[Vec<Cost>; 2], rows: &mut Vec<Row>) {
     let median = |index: usize, figure: fn(&Cost) -> f64| {
         let mut values: Vec<_> = costs[index].iter().map(figure).collect();
@@ -167,11 +169,12 @@ fn push_cost_rows(label: &str, process: &str, costs: &[Vec<Cost>; 2], rows: &mut
     );
 }
 
-/// What goes on beside puts, again and again.
+/// Work that runs in a loop while puts are measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BackgroundWork {
     Nothing,
-    /// The call `Hash`: Quorate writes a checkpoint for it, etcd reads all of its file.
+    /// The `Hash` RPC, for which Quorate writes a checkpoint and etcd reads its whole database
+    /// file.
     Checkpoints,
     Backups,
 }
@@ -182,8 +185,8 @@ const BACKGROUND_WORK: [(BackgroundWork, &str); 3] = [
     (BackgroundWork::Backups, " during backups"),
 ];
 
-/// Puts by themselves and beside other work, in rounds that alternate: the disk is not the same from one minute to the
-/// next.
+/// Measures puts with each kind of background work. The rounds are interleaved, because disk
+/// performance varies from minute to minute.
 fn puts(
     options: &super::Options,
     deployments: &[Deployment<'_>],
@@ -226,18 +229,21 @@ fn puts_during(
         });
         let figures = round(options, &deployment.running, Workload::Put, IN_FLIGHT);
         is_done.store(true, Ordering::Relaxed);
-        saver.join().expect("the saver does not panic")?;
+        saver
+            .join()
+            .expect("the background thread does not panic")?;
         figures
     })
 }
 
-/// A backup over the wire into a file.
+/// Downloads a snapshot into the backup file, and returns the duration and the server's peak
+/// memory.
 async fn save(deployment: &Deployment<'_>) -> Result<Cost, String> {
     let fail =
         |error: &dyn std::fmt::Display| format!("{}: snapshot: {error}", deployment.running.name);
     let url = deployment.running.cluster.client_urls()[0].clone();
     let process = deployment.running.processes()[0];
-    // Something new, so that no earlier image will do.
+    // Write a key first, so the server cannot reuse an existing checkpoint.
     put_probe(&url).await?;
     process::reset_peak(process);
     let started = Instant::now();
@@ -260,7 +266,7 @@ async fn save(deployment: &Deployment<'_>) -> Result<Cost, String> {
     })
 }
 
-/// The hash of everything.
+/// Calls the `Hash` RPC, which hashes the whole database.
 async fn hash(deployment: &Deployment<'_>) -> Result<(), String> {
     let fail =
         |error: &dyn std::fmt::Display| format!("{}: hash: {error}", deployment.running.name);
@@ -273,7 +279,8 @@ async fn hash(deployment: &Deployment<'_>) -> Result<(), String> {
     hash.map(drop).map_err(|error| fail(&error))
 }
 
-/// A data directory from the last backup.
+/// Restores a data directory from the last backup, and returns the duration and the tool's peak
+/// memory.
 fn restore(deployment: &Deployment<'_>) -> Result<Cost, String> {
     let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", deployment.utl.display());
     let directory = deployment.directory.join("restored");
@@ -304,7 +311,8 @@ fn restore(deployment: &Deployment<'_>) -> Result<Cost, String> {
     }
 }
 
-/// A member joins with an empty disk, until it answers a read with what was there before; then it is removed.
+/// Adds a member with an empty data directory, measures it until it serves the probe key, and then
+/// removes it.
 async fn join(deployment: &mut Deployment<'_>, number: usize) -> Result<Cost, String> {
     let fail = |error: &dyn std::fmt::Display| format!("cannot add a member: {error}");
     let url = deployment.running.cluster.client_urls()[0].clone();
@@ -330,7 +338,7 @@ async fn join(deployment: &mut Deployment<'_>, number: usize) -> Result<Cost, St
     let index = cluster.add_member(deployment.server, &directory, &peer_url, &quota)?;
     let started = Instant::now();
     cluster.start(index)?;
-    let process = cluster.process_id(index).expect("it was just started");
+    let process = cluster.process_id(index).expect("the member was started");
     let joined = cluster.client_urls()[index].clone();
     loop {
         if has_probe(&joined).await {
@@ -355,7 +363,8 @@ async fn join(deployment: &mut Deployment<'_>, number: usize) -> Result<Cost, St
     Ok(cost)
 }
 
-/// A change of members is refused while a member has been connected for less than five seconds.
+/// Retries a membership change on `Unavailable`. Servers reject such changes while a member has
+/// been connected for less than five seconds.
 async fn retry_while_unavailable<T>(
     change: impl AsyncFn() -> Result<T, tonic::Status>,
 ) -> Result<T, tonic::Status> {

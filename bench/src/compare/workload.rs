@@ -1,4 +1,4 @@
-//! The kinds of load: a method and an endless supply of encoded requests.
+//! Benchmark workloads. Each is a gRPC method with an endless stream of encoded requests.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -6,20 +6,18 @@ use quorate_proto::etcdserverpb as pb;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-/// Bytes of a key.
 const KEY_BYTES: usize = 32;
-/// Bytes of a value.
 const VALUE_BYTES: usize = 256;
 
-/// What the clients do.
+/// The type of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
     Put,
-    /// Puts that go through the key space once, for filling it.
+    /// Puts that write every key once, to populate the store.
     Fill,
     LinearizableGet,
     SerializableGet,
-    /// Ranges of this many keys.
+    /// Range reads of this many keys.
     Range(i64),
 }
 
@@ -41,7 +39,8 @@ impl Workload {
         }
     }
 
-    /// Requests for connection `number` of `connections` over `keys` keys.
+    /// Returns a generator that appends one encoded request per call, for connection `number` of
+    /// `connections` and a store of `keys` keys.
     pub(super) fn requests(
         self,
         number: u64,
@@ -64,7 +63,7 @@ impl Workload {
                     value: value.clone(),
                     ..Default::default()
                 };
-                put.encode(out).expect("a buffer grows");
+                put.encode(out).expect("encoding into a Vec cannot fail");
             }
             Self::LinearizableGet | Self::SerializableGet => {
                 let key = key_bytes(random.random_range(0..keys));
@@ -74,7 +73,7 @@ impl Workload {
                     serializable,
                     ..Default::default()
                 };
-                get.encode(out).expect("a buffer grows");
+                get.encode(out).expect("encoding into a Vec cannot fail");
             }
             Self::Range(limit) => {
                 let first =
@@ -84,7 +83,7 @@ impl Workload {
                     range_end: key_bytes(first + limit.unsigned_abs()),
                     ..Default::default()
                 };
-                range.encode(out).expect("a buffer grows");
+                range.encode(out).expect("encoding into a Vec cannot fail");
             }
         }
     }
@@ -96,7 +95,8 @@ fn key_bytes(number: u64) -> Bytes {
     Bytes::from(key)
 }
 
-/// Loads that fill the key space exactly once need to know how many requests that is.
+/// Returns how many puts connection `number` must send so that all connections together write every
+/// key once.
 pub(super) fn fill_request_count(keys: u64, connections: u64, number: u64) -> u64 {
     (keys + connections - 1 - number) / connections
 }

@@ -1,4 +1,5 @@
-//! Random operations, legal and not: every field of every request, over few keys, so that they meet.
+//! Generates random valid and invalid operations that exercise every request field. The key space
+//! is small, so operations often touch the same keys.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -8,14 +9,14 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-/// What the generator knows of the servers, to aim at the edges.
+/// The servers' current and compacted revisions, which the generator uses to target boundary cases.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Revisions {
     pub(super) revision: i64,
     pub(super) compacted: i64,
 }
 
-/// One operation.
+/// A request that is sent to both servers.
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     Range(pb::RangeRequest),
@@ -35,7 +36,7 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// The name for counts and reports.
+    /// Returns the operation's label in the report.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Range(_) => "range",
@@ -56,21 +57,23 @@ impl Operation {
     }
 }
 
-/// The source of operations.
+/// A seeded generator of random operations.
 pub(super) struct Generator {
     random: SmallRng,
     next_watch: i64,
-    /// Watchers that were created and not cancelled; bounded, or a long run would be all about them.
+    /// IDs of watches that were created and not canceled. The list is bounded so that watches do
+    /// not dominate a long run.
     open_watches: Vec<i64>,
-    /// Whether the transaction being made deletes. One that deletes a key and then puts it with `ignore_value` or
-    /// `ignore_lease` makes etcd 3.7.1 panic, so each transaction does one of the two.
+    /// Whether the transaction being generated may contain deletes. etcd 3.7.1 panics if a
+    /// transaction deletes a key and then puts it with `ignore_value` or `ignore_lease`, so a
+    /// transaction uses either deletes or those flags.
     txn_deletes: bool,
 }
 
 const KEY_PARTS: [&[u8]; 6] = [b"a", b"b", b"c", b"\x00", b"\xff", b"zz"];
-/// Leases live longer than any run, so that no clock decides anything.
+/// The minimum lease TTL in seconds. It outlasts any run, so results never depend on timing.
 const TTL_MIN: i64 = 100_000;
-/// Watchers at a time.
+/// The maximum number of concurrent watches.
 const OPEN_WATCHES_MAX: usize = 60;
 
 impl Generator {
@@ -88,7 +91,9 @@ impl Generator {
     }
 
     fn pick(&mut self, from: &[i64]) -> i64 {
-        *from.choose(&mut self.random).expect("a choice")
+        *from
+            .choose(&mut self.random)
+            .expect("the list of choices is not empty")
     }
 
     pub(super) fn next(&mut self, revisions: Revisions) -> Operation {
@@ -129,7 +134,8 @@ impl Generator {
         }
     }
 
-    /// Usually one that is open, now and then one that never was or is no more.
+    /// Returns the ID of an open watch, or occasionally an ID that may be unknown or already
+    /// canceled.
     fn watch_to_cancel(&mut self) -> i64 {
         if self.open_watches.is_empty() || self.chance(15) {
             return self.random.random_range(1..self.next_watch.max(2));
@@ -144,7 +150,11 @@ impl Generator {
         }
         let mut key = Vec::new();
         for _ in 0..self.random.random_range(1..=3) {
-            key.extend_from_slice(KEY_PARTS.choose(&mut self.random).expect("a part"));
+            key.extend_from_slice(
+                KEY_PARTS
+                    .choose(&mut self.random)
+                    .expect("the list of key parts is not empty"),
+            );
         }
         Bytes::from(key)
     }
@@ -165,7 +175,8 @@ impl Generator {
         }
     }
 
-    /// A revision around what exists.
+    /// Returns a revision within or just outside the available history, or 0 for the latest
+    /// revision.
     fn revision(&mut self, revisions: Revisions) -> i64 {
         match self.random.random_range(0..20) {
             0..10 => 0,
@@ -225,7 +236,8 @@ impl Generator {
         if self.chance(40) {
             request.sort_order = self.random.random_range(0..3);
             request.sort_target = self.random.random_range(0..5);
-            // etcd cuts before it sorts then, so that the answer is wrong.
+            // With a limit and no sort order, etcd applies the limit before sorting and returns a
+            // wrong result.
             if request.sort_order == 0 && request.limit > 0 {
                 request.sort_target = 0;
             }
@@ -254,7 +266,7 @@ impl Generator {
     }
 
     fn delete_range(&mut self) -> pb::DeleteRangeRequest {
-        // Deleting everything at each turn would leave nothing to talk about.
+        // Mostly delete single keys, because frequent range deletes would keep the store empty.
         let range_end = if self.chance(85) {
             Bytes::new()
         } else {
@@ -267,7 +279,8 @@ impl Generator {
         }
     }
 
-    /// One with an end: etcd 3.7 does not see that one without covers a put of the same transaction, and does both.
+    /// Generates a delete that is never open-ended. etcd 3.7 fails to detect that an open-ended
+    /// delete overlaps a put in the same transaction, and executes both.
     fn delete_in_txn(&mut self) -> pb::DeleteRangeRequest {
         let mut delete = self.delete_range();
         if delete.range_end[..] == [0] {

@@ -1,4 +1,5 @@
-//! The differential test: the same operations to Quorate and to a real etcd, every answer compared.
+//! Differential test: sends the same random operations to Quorate and etcd, and compares every
+//! response.
 
 mod generate;
 mod server;
@@ -15,7 +16,7 @@ use generate::{Generator, Operation, Revisions};
 use server::{NormalizedResponse, Server, debug_truncated};
 use watches::{SENTINEL_KEY, WatchMessage};
 
-/// What to compare.
+/// Options of the `differential` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Client endpoint of an empty Quorate member.
@@ -38,12 +39,13 @@ pub(crate) struct Options {
     differences_max: usize,
 }
 
-/// etcd lets watchers that catch up take a step each 100 ms; whether a compaction overtakes one is then a matter of
-/// luck. A watcher is given this long before the next compaction.
+/// The time that a watch on past revisions gets to catch up before the next compaction. etcd
+/// advances unsynced watchers only every 100 ms, so an earlier compaction would race with the
+/// watch.
 const WATCH_CATCH_UP_DELAY: Duration = Duration::from_millis(350);
-/// How long both may take until all watchers have been told the same.
+/// The timeout for both servers to deliver the same watch messages.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long both may take until a compaction has ended, and how often that is looked at.
+/// The timeout for both servers to finish a compaction.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
 const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -56,14 +58,14 @@ struct Run {
     differences: Vec<String>,
     events: u64,
     response_bytes: usize,
-    /// When a watch on the past was last created.
+    /// The creation time of the latest watch with a start revision.
     last_historical_watch: Option<Instant>,
-    /// Watchers that etcd cancelled since a compaction overtook them while they caught up, and ours did not.
+    /// IDs of watches that only etcd canceled, because a compaction ran before they had caught up.
     compacted_watches: BTreeSet<i64>,
     compacted_watch_count: u64,
 }
 
-/// Runs the test; `true` if there was no difference.
+/// Runs the test. Returns `true` if the servers never differed.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let mut run = Run {
         ours: Server::connect("ours", &options.ours).await?,
@@ -90,7 +92,7 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
                 run.let_watchers_catch_up().await;
                 run.compare_watches(number).await;
             }
-            // etcd may drop what it has not sent yet when a watcher is cancelled.
+            // Compare first, because etcd may drop unsent events when a watch is canceled.
             Operation::WatchCancel(_) => run.compare_watches(number).await,
             Operation::WatchCreate(create) if run.compacted_watches.contains(&create.watch_id) => {
                 continue;
@@ -143,9 +145,11 @@ impl Run {
         }
     }
 
-    /// Both answers. The hash at a revision that is just being compacted is computed by its rows before the compaction
-    /// has ended, and remembered from it afterwards; the two differ, and which comes first is chance. It is asked for
-    /// again until both have ended.
+    /// Sends an operation to both servers and returns (Quorate's response, etcd's response).
+    ///
+    /// `HashKV` at the compaction revision races with the compaction: a server computes the hash
+    /// from its rows until the compaction finishes, and afterward returns a different, stored hash.
+    /// That request is therefore retried until both servers have finished compacting.
     async fn send_to_both(
         &mut self,
         operation: &Operation,
@@ -173,7 +177,8 @@ impl Run {
         }
     }
 
-    /// Lets both streams come to rest and compares what each watcher was told.
+    /// Writes the sentinel key, waits for both watch streams to deliver it, and compares the
+    /// messages of every watch.
     async fn compare_watches(&mut self, number: u64) {
         let put = pb::PutRequest {
             key: Bytes::from_static(SENTINEL_KEY),
@@ -209,7 +214,7 @@ impl Run {
         self.compare_watch_messages(number);
     }
 
-    /// Whether both servers have told each watcher equally much.
+    /// Whether both servers have delivered the same number of messages to each watch.
     fn counts_agree(&self) -> bool {
         let counts_of = |server: &Server| {
             let mut counts = server.watches.counts();
@@ -265,8 +270,11 @@ impl Run {
         }
     }
 
-    /// etcd lets watchers catch up on a timer of its own, so a compaction may overtake one there although it was told
-    /// nothing else than ours. Which of the two happens is luck; the watcher is left alone from then on, and counted.
+    /// Whether etcd canceled this watch because of a compaction, after delivering a prefix of
+    /// Quorate's messages.
+    ///
+    /// etcd advances unsynced watchers on a timer, so this is a race and not a difference. The
+    /// watch is counted and excluded from later comparisons.
     fn is_compacted_on_etcd_only(
         &mut self,
         id: i64,

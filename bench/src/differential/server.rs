@@ -1,7 +1,8 @@
-//! One of the two servers: carries out operations and makes its answers comparable.
+//! A client for one of the two servers, which executes operations and normalizes the responses for
+//! comparison.
 //!
-//! What may differ is taken out here and nowhere else: cluster, member and term in headers, the seconds that a lease
-//! has left, and the order of what etcd leaves unordered.
+//! Only this module removes fields that may legitimately differ: the cluster ID, member ID and term
+//! in headers, remaining lease TTLs, and any order that etcd leaves unspecified.
 
 use prost::Message as _;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
@@ -15,7 +16,7 @@ use tonic::{Code, Status};
 use super::generate::Operation;
 use super::watches::Watches;
 
-/// An answer without what may differ.
+/// A response without the fields that may differ between servers.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum NormalizedResponse {
     Range(pb::RangeResponse),
@@ -30,13 +31,13 @@ pub(super) enum NormalizedResponse {
     LeaseLeases(pb::LeaseLeasesResponse),
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
-    /// Watches answer on their stream.
+    /// Placeholder for watch operations, whose responses arrive on the watch stream.
     Watch,
     Refused(Code, String),
 }
 
 impl NormalizedResponse {
-    /// The header's revision, if there is one.
+    /// Returns the header revision of a KV or lease revoke response.
     pub(super) fn revision(&self) -> Option<i64> {
         let header = match self {
             Self::Range(response) => &response.header,
@@ -51,7 +52,7 @@ impl NormalizedResponse {
     }
 }
 
-/// One server under test.
+/// The gRPC clients and watch stream of one server.
 pub(super) struct Server {
     pub(super) name: &'static str,
     kv: KvClient<Channel>,
@@ -162,7 +163,8 @@ impl Server {
             Operation::LeaseTimeToLive(request) => {
                 let mut response = self.lease.lease_time_to_live(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                // Seconds pass at both; a run is much shorter than this.
+                // The remaining TTL depends on timing, so compare only whether the lease is alive.
+                // No lease expires during a run.
                 response.ttl = if response.ttl > 0 { 1 } else { response.ttl };
                 response.keys.sort_unstable();
                 NormalizedResponse::LeaseTimeToLive(response)
@@ -174,16 +176,17 @@ impl Server {
                     .await?
                     .into_inner();
                 normalize_header(&mut response.header);
-                // Ordered by what is left: keep-alives arrive at slightly different times.
+                // Servers sort leases by expiry, which differs because keep-alives arrive at
+                // slightly different times.
                 response.leases.sort_unstable_by_key(|lease| lease.id);
                 NormalizedResponse::LeaseLeases(response)
             }
-            other => unreachable!("{} is not about leases", other.name()),
+            other => unreachable!("{} is not a lease operation", other.name()),
         })
     }
 }
 
-/// Keeps the revision.
+/// Clears every header field except the revision.
 pub(super) fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         *header = pb::ResponseHeader {
@@ -193,13 +196,13 @@ pub(super) fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
     }
 }
 
-/// Ties of a sort come in no defined order: each group of equals is put into key order. A group that the limit cuts
-/// may hold any of the equals, so only its size counts.
+/// Sorts ties by key, because their order is unspecified. If the limit truncated the result, the
+/// last group of ties is dropped, because it may hold any of the tied keys.
 fn normalize_range(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     use pb::range_request::SortTarget;
     let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
     if target == SortTarget::Key || response.kvs.len() < 2 {
-        // One key of several equal ones may be another one, too.
+        // A single result is ambiguous too, if the limit cut off keys that tie with it.
         if target != SortTarget::Key && response.more {
             response.kvs.clear();
         }
@@ -253,7 +256,7 @@ fn normalize_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse) {
     }
 }
 
-/// A request or response as a reader sees it, cut to a sensible length.
+/// Returns the `Debug` output of a request or response, truncated to 600 bytes.
 pub(super) fn debug_truncated(value: &dyn std::fmt::Debug) -> String {
     let mut text = format!("{value:?}");
     if text.len() > 600 {
@@ -263,7 +266,8 @@ pub(super) fn debug_truncated(value: &dyn std::fmt::Debug) -> String {
     text
 }
 
-/// The encoded size, for statistics.
+/// Returns the encoded size of a range or transaction response, for the report. Other responses
+/// count as 0.
 pub(super) fn encoded_bytes(normalized: &NormalizedResponse) -> usize {
     match normalized {
         NormalizedResponse::Range(response) => response.encoded_len(),

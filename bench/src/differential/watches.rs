@@ -1,7 +1,8 @@
-//! All watches of one server, on one stream: what each watcher was told, in order.
+//! Records the messages of all watches on one server's watch stream, in order.
 //!
-//! How events are cut into messages is the server's business (live or catching up), except that a revision is never
-//! split unless fragments were asked for; that is checked here, and only the flat sequence is compared.
+//! A server may batch events into responses as it likes, so only the flattened sequence is
+//! compared. This module checks the one rule on batching: a revision is never split unless the
+//! watch allows fragments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,12 +17,12 @@ use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// The watcher that tells how far a stream is; its key is outside what the generator makes.
+/// The ID of the watch on [`SENTINEL_KEY`], whose events show how far the stream has progressed.
 const SENTINEL_WATCH_ID: i64 = 1 << 40;
-/// The sentinel's key.
+/// A key that the generator never produces. It is written before each comparison of watch events.
 pub(super) const SENTINEL_KEY: &[u8] = b"~sentinel";
 
-/// Something that a watcher was told.
+/// A notification that a watch received.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum WatchMessage {
     Created,
@@ -35,21 +36,21 @@ pub(super) enum WatchMessage {
 #[derive(Default)]
 struct StreamLog {
     messages: BTreeMap<i64, Vec<WatchMessage>>,
-    /// Answers to creates that were refused (id -1), in order.
+    /// The reasons of rejected create requests (watch ID -1), in order.
     rejected: Vec<String>,
     sentinel_revision: i64,
-    /// Set when a response breaks a promise of the API.
+    /// Descriptions of responses that violated the watch API's guarantees.
     violations: Vec<String>,
     fragments: BTreeMap<i64, bool>,
     last_revision: BTreeMap<i64, i64>,
     close_reason: Option<String>,
-    /// Answers to creates and cancels so far.
+    /// The number of responses that reported a created or canceled watch.
     acks: u64,
-    /// Ids that were created and that the client has not cancelled.
+    /// IDs of watches that were created and that the client has not canceled.
     open_ids: BTreeSet<i64>,
 }
 
-/// The watches of one server.
+/// A watch stream to one server, and the log of its responses.
 pub(super) struct Watches {
     requests: mpsc::Sender<pb::WatchRequest>,
     log: Arc<Mutex<StreamLog>>,
@@ -80,14 +81,16 @@ impl Watches {
             loop {
                 let ended = match stream.message().await {
                     Ok(Some(response)) => {
-                        log.lock().expect("no panic").on_response(response);
+                        log.lock()
+                            .expect("the lock is not poisoned")
+                            .on_response(response);
                         None
                     }
                     Ok(None) => Some("the stream ended".to_string()),
                     Err(status) => Some(status.to_string()),
                 };
                 let is_done = ended.is_some();
-                log.lock().expect("no panic").close_reason = ended;
+                log.lock().expect("the lock is not poisoned").close_reason = ended;
                 updated.notify_waiters();
                 updated.notify_one();
                 if is_done {
@@ -99,7 +102,7 @@ impl Watches {
     }
 
     async fn send(&self, request: RequestUnion) {
-        // An ended stream shows in the record.
+        // Ignore send errors, because the reader task records that the stream has closed.
         let _ = self
             .requests
             .send(pb::WatchRequest {
@@ -108,10 +111,11 @@ impl Watches {
             .await;
     }
 
-    /// Creates a watcher and waits for the answer, so that what is written next is after it on both servers.
+    /// Creates a watch and waits for the response, so that later writes follow the creation on both
+    /// servers.
     pub(super) async fn create(&self, request: pb::WatchCreateRequest) {
         let acks = {
-            let mut log = self.log.lock().expect("no panic");
+            let mut log = self.log.lock().expect("the lock is not poisoned");
             log.fragments.insert(request.watch_id, request.fragment);
             log.acks
         };
@@ -119,10 +123,11 @@ impl Watches {
         self.wait_for_ack(acks).await;
     }
 
-    /// Cancels a watcher and waits for the answer; an unknown id gets none.
+    /// Cancels a watch and waits for the response. An unknown ID gets no response, so it is not
+    /// awaited.
     pub(super) async fn cancel(&self, watch_id: i64) {
         let (acks, is_open) = {
-            let mut log = self.log.lock().expect("no panic");
+            let mut log = self.log.lock().expect("the lock is not poisoned");
             (log.acks, log.open_ids.remove(&watch_id))
         };
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
@@ -134,13 +139,14 @@ impl Watches {
         }
     }
 
-    /// Waits until there are more answers than before. One that does not come shows when the rounds are compared.
+    /// Waits up to five seconds for the acknowledgment count to exceed `before`. A missing
+    /// acknowledgment surfaces in the next comparison.
     async fn wait_for_ack(&self, before: u64) {
         let wait = async {
             loop {
                 let updated = self.updated.notified();
                 let is_acked = {
-                    let log = self.log.lock().expect("no panic");
+                    let log = self.log.lock().expect("the lock is not poisoned");
                     log.acks > before || log.close_reason.is_some()
                 };
                 if is_acked {
@@ -152,9 +158,10 @@ impl Watches {
         let _ = tokio::time::timeout(Duration::from_secs(5), wait).await;
     }
 
-    /// How much each watcher was told.
+    /// Returns the number of recorded messages per watch ID. Rejected creates are counted under ID
+    /// -1.
     pub(super) fn counts(&self) -> BTreeMap<i64, usize> {
-        let log = self.log.lock().expect("no panic");
+        let log = self.log.lock().expect("the lock is not poisoned");
         let mut counts: BTreeMap<_, _> = log
             .messages
             .iter()
@@ -165,11 +172,14 @@ impl Watches {
     }
 
     pub(super) fn sentinel_revision(&self) -> i64 {
-        self.log.lock().expect("no panic").sentinel_revision
+        self.log
+            .lock()
+            .expect("the lock is not poisoned")
+            .sentinel_revision
     }
 
     pub(super) fn errors(&self) -> Vec<String> {
-        let log = self.log.lock().expect("no panic");
+        let log = self.log.lock().expect("the lock is not poisoned");
         log.violations
             .iter()
             .cloned()
@@ -181,9 +191,9 @@ impl Watches {
         self.updated.notified().await;
     }
 
-    /// Takes what was told since the last time.
+    /// Removes and returns the recorded messages per watch ID, and the reasons of rejected creates.
     pub(super) fn take(&self) -> (BTreeMap<i64, Vec<WatchMessage>>, Vec<String>) {
-        let mut log = self.log.lock().expect("no panic");
+        let mut log = self.log.lock().expect("the lock is not poisoned");
         (
             std::mem::take(&mut log.messages),
             std::mem::take(&mut log.rejected),
@@ -221,7 +231,8 @@ impl StreamLog {
         }
     }
 
-    /// A revision is never split over two responses, and never comes again.
+    /// Records a violation if events are out of order, or if a revision spans two responses of a
+    /// watch that does not allow fragments.
     fn check_atomic(&mut self, response: &pb::WatchResponse) {
         let id = response.watch_id;
         if response.created {

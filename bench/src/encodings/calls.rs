@@ -1,4 +1,5 @@
-//! The ordinary calls: few keys, leases, users and roles, so that they meet, and values at the edges of what is legal.
+//! Generates canonically encoded requests with boundary values. It uses few keys, leases, users and
+//! roles, so requests often touch the same objects.
 
 use std::fmt;
 
@@ -12,23 +13,25 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
-/// Stands in a request for the id of the member that was added last, which only its server knows.
+/// Placeholder for the ID of the most recently added member. Each server chooses its own ID, which
+/// is substituted before sending.
 pub(super) const MEMBER_ID_PLACEHOLDER: u64 = 0x0067_7565_7374;
 
-/// A request for a method.
+/// An encoded request, with its method, target member and user.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Call {
-    /// Such as `KV/Put`.
+    /// The service and method name, such as `KV/Put`.
     pub(super) method: String,
     pub(super) message: Bytes,
-    /// Which member of a cluster gets it.
+    /// The index of the member that receives the call, modulo the cluster size.
     pub(super) member: usize,
-    /// The user that asks, where authentication is on. In a round without users it is off.
+    /// The index of the user that sends the call. A round in which no call has a user runs with
+    /// authentication disabled.
     pub(super) user: Option<usize>,
 }
 
 impl fmt::Display for Call {
-    /// As [`Call::parse`] reads it.
+    /// Writes the format that [`Call::parse`] accepts.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}=", self.method)?;
         for byte in &self.message {
@@ -40,12 +43,13 @@ impl fmt::Display for Call {
 }
 
 impl Call {
-    /// Such as `KV`.
+    /// Returns the service name, such as `KV`.
     pub(super) fn service(&self) -> &str {
         self.method.split('/').next().unwrap_or_default()
     }
 
-    /// Reads `KV/Put=0a016b@0/1`; without a member it is for the first one, without a user it is anonymous.
+    /// Parses `METHOD=HEX[@MEMBER[/USER]]`, such as `KV/Put=0a016b@0/1`. The default is member 0
+    /// and no user.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (method, rest) = text
             .split_once('=')
@@ -97,10 +101,10 @@ const NAMES: [&str; 12] = [
     "e\u{301}\u{10ffff}",
     "",
 ];
-/// `bcrypt` of "a" at cost 4, and other things that stand where its Base64 should.
+/// The Base64-encoded bcrypt hash of "a" at cost 4. Malformed password hashes are derived from it.
 const HASH: &str =
     "JDJhJDA0JDdFcVk1ZUlZb1NZWTJ3cW5YNXBDaE9pVW1XNUU3Y0RoMHdXZ3ZzYklYWEtyVUZXdFRTQWFp";
-/// Peer URLs, legal and not.
+/// Valid and invalid peer URLs.
 const URLS: [&str; 40] = [
     "http://127.0.0.1:1",
     "http://127.0.0.1:2",
@@ -143,12 +147,13 @@ const URLS: [&str; 40] = [
     "",
     "http://\u{7f}:1",
 ];
-/// Leases live longer than any run, so that no clock decides anything.
+/// A lease TTL in seconds that outlasts any run, so results never depend on timing.
 const TTL: i64 = 100_000;
-/// A transaction may be nested as deep as it may have operations.
+/// Transaction nesting depths to test. The limit on operations per transaction (128) also limits
+/// the depth.
 const DEPTHS: [usize; 9] = [2, 3, 20, 33, 49, 60, 99, 127, 130];
 
-/// Makes calls.
+/// Generates random requests as (method name, encoded message).
 pub(super) struct CallGenerator<'a> {
     pub(super) random: &'a mut SmallRng,
 }
@@ -178,7 +183,9 @@ impl CallGenerator<'_> {
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        *from.choose(self.random).expect("a choice")
+        *from
+            .choose(self.random)
+            .expect("the list of choices is not empty")
     }
 
     fn key(&mut self) -> Bytes {
@@ -360,7 +367,8 @@ impl CallGenerator<'_> {
         }
     }
 
-    /// A user's name. There is no user called root, so that no call can turn authentication on.
+    /// Returns a user name other than "root". Without a root user, no generated call can enable
+    /// authentication.
     fn user_name(&mut self) -> String {
         let name = self.name();
         if name == "root" { "a".to_owned() } else { name }
@@ -528,7 +536,7 @@ mod tests {
     #[test]
     fn call_round_trips_through_text() {
         let text = "KV/Put=0a016bff@2/1";
-        let call = Call::parse(text).expect("a call");
+        let call = Call::parse(text).unwrap();
         assert_eq!(&call.message[..], b"\x0a\x01k\xff");
         assert_eq!((call.member, call.user), (2, Some(1)));
         assert_eq!(call.to_string(), text);

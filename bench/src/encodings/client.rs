@@ -1,4 +1,5 @@
-//! Calls whose messages are bytes: nothing between the generator and a server reads or mends them.
+//! A gRPC client that sends and receives raw bytes, so that fuzzed messages reach the server
+//! unchanged.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// How long a server may take for one call: longer than its own limit for what has no majority.
+/// The timeout of a call. It exceeds the server's own timeout for requests that cannot reach a
+/// quorum.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const BUFFER_BYTES: usize = 8 * 1024;
 
@@ -17,11 +19,12 @@ const BUFFER_BYTES: usize = 8 * 1024;
 #[derive(Clone)]
 pub(super) struct Client {
     grpc: tonic::client::Grpc<Channel>,
-    /// Of the users that have logged in, the first being root. None while authentication is off.
+    /// Auth tokens of the logged-in users, with root's first. Empty while authentication is
+    /// disabled.
     pub(super) tokens: Vec<MetadataValue<Ascii>>,
 }
 
-/// What came back: the messages, or why there is none.
+/// The response messages of a call, or its error status.
 pub(super) type CallResult = Result<Vec<Bytes>, Status>;
 
 impl Client {
@@ -34,12 +37,12 @@ impl Client {
         })
     }
 
-    /// One request to a method such as `KV/Put`, by root, and all that is answered.
+    /// Sends one request as root to a method such as `KV/Put`, and returns all response messages.
     pub(super) async fn call(&mut self, method: &str, message: Bytes) -> CallResult {
         self.call_as(Some(0), method, message).await
     }
 
-    /// The same by one of the users that have logged in, or anonymously.
+    /// Sends one request with the token at index `user`, or anonymously if there is no such token.
     pub(super) async fn call_as(
         &mut self,
         user: Option<usize>,
@@ -67,7 +70,8 @@ impl Client {
         let path = path.map_err(|error| Status::unknown(error.to_string()))?;
         let unreachable = |error: tonic::transport::Error| Status::unavailable(error.to_string());
         self.grpc.ready().await.map_err(unreachable)?;
-        // On the wire all methods are alike, also those that have a stream of requests or answers.
+        // Unary and streaming methods look the same on the wire, so a streaming call works for all
+        // of them.
         let mut request = Request::new(tokio_stream::once(message));
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);
@@ -82,14 +86,15 @@ impl Client {
     }
 }
 
-/// Whether a call got no answer from its server, but from what lies between.
+/// Whether the call failed in the transport or timed out, as opposed to being rejected by the
+/// server.
 pub(super) fn is_transport_error(result: &CallResult) -> bool {
     let Err(status) = result else { return false };
     let is_local = std::error::Error::source(status).is_some();
     is_local || (status.code() == Code::Unavailable && !status.message().starts_with("etcdserver"))
 }
 
-/// The codec that does nothing.
+/// A tonic codec that passes message bytes through unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 struct PassthroughCodec;
 

@@ -1,4 +1,5 @@
-//! What the API reads is what members read again from the log: the same generator without any server.
+//! Round-trip test: a fuzzed request that the API accepts must decode to the same value from a Raft
+//! entry. It needs no server.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +16,15 @@ use super::calls::Call;
 use super::schema::methods;
 use super::wire::{Field, Value, encode};
 
-/// The number of the header in an entry.
+/// The field number of the header in `InternalRaftRequest`.
 const HEADER_FIELD_NUMBER: u32 = 100;
-/// etcd's default.
+/// etcd's default for `--max-txn-ops`.
 const TXN_OPERATIONS_MAX: usize = 128;
 
-/// A request by the API, entered by this member and by an etcd, which passes on what it does not know. Both entries have to
-/// mean what the API has read. `false` if the API refuses the request.
+/// Asserts that a request decodes unchanged from a Raft entry, both as Quorate encodes it and as
+/// etcd does, which preserves unknown fields. Returns `false` if the API rejects the request.
+///
+/// `number` is the request's field number in `InternalRaftRequest`, and `fill` sets that field.
 fn check_round_trip<M: Fields>(
     call: &Call,
     number: u32,
@@ -49,7 +52,11 @@ fn check_round_trip<M: Fields>(
         Field::new(number, Value::Bytes(call.message.to_vec())),
     ];
     let entry = Bytes::from(encode(&fields));
-    assert_eq!(entry::read(entry), Ok(Some(internal)), "{call}, by etcd");
+    assert_eq!(
+        entry::read(entry),
+        Ok(Some(internal)),
+        "{call}, as proposed by etcd"
+    );
     true
 }
 
@@ -84,7 +91,7 @@ fn check_call_round_trip(call: &Call) -> bool {
             |entry, revoke| entry.lease_revoke = Some(revoke),
         ),
         "Auth/UserAdd" => {
-            // The API has a password hashed, and never returns it.
+            // Skip requests with a plaintext password, because the API replaces it with a hash.
             let fill = |entry: &mut pb::InternalRaftRequest, add| entry.auth_user_add = Some(add);
             check_round_trip(
                 call,
@@ -150,7 +157,11 @@ fn accepted_requests_round_trip_through_raft_entries() {
             *counts.entry(call.method).or_default() += 1;
         }
     }
-    assert_eq!(counts.len(), 13, "every kind of entry comes: {counts:?}");
+    assert_eq!(
+        counts.len(),
+        13,
+        "every request type is covered: {counts:?}"
+    );
     assert!(
         counts["KV/Txn"] > 1000 && counts["KV/Put"] > 1000,
         "{counts:?}"

@@ -1,4 +1,5 @@
-//! What may differ between etcd and Quorate, each with its reason. Anything else is a fault of one of them.
+//! The allowlist of known differences between etcd and Quorate. Any other difference is a bug in
+//! one of them.
 
 use std::fmt;
 
@@ -9,12 +10,12 @@ use super::calls::Call;
 use super::schema::Method;
 use super::wire::{Field, Value, parse};
 
-/// What became of a call at one server.
+/// The result of a call on one server.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Outcome {
     Succeeded(String),
     Rejected(Code, String),
-    /// The server has ended; with what it last printed.
+    /// The server process exited. Holds its exit status and last output.
     Exited(String),
 }
 
@@ -34,14 +35,14 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A difference that is meant.
+/// An intentional difference between etcd and Quorate.
 struct KnownDifference {
     reason: &'static str,
-    /// Whether it is this one: the call, etcd's outcome, Quorate's.
+    /// Whether this entry explains a difference, given the call, its method, etcd's outcome and
+    /// Quorate's outcome.
     applies: fn(&Call, &Method, &Outcome, &Outcome) -> bool,
 }
 
-/// All of them.
 const KNOWN_DIFFERENCES: [KnownDifference; 6] = [
     KnownDifference {
         reason: "both reject a malformed message, but their protobuf libraries word the error differently",
@@ -104,7 +105,8 @@ fn rejected_with(outcome: &Outcome, text: &str) -> bool {
     matches!(outcome, Outcome::Rejected(_, message) if message.contains(text))
 }
 
-/// Whether the request is such a message or has one in it, by its name and fields.
+/// Whether the request, or any message nested in it, satisfies `predicate`, which receives a
+/// message's type name and fields.
 fn contains_message(
     call: &Call,
     method: &Method,
@@ -130,7 +132,7 @@ fn any_message(
         || inner.any(|(inner, message)| any_message(inner, &message, predicate))
 }
 
-/// Whether a field of this number holds such bytes.
+/// Whether a length-delimited field with this number satisfies `predicate`.
 fn has_bytes_field(fields: &[Field], number: u32, predicate: &dyn Fn(&[u8]) -> bool) -> bool {
     fields.iter().any(|field| match &field.value {
         Value::Bytes(content) => field.number == number && predicate(content),
@@ -142,7 +144,7 @@ fn is_open_ended_delete(message: &str, fields: &[Field]) -> bool {
     message == "DeleteRangeRequest" && has_bytes_field(fields, 2, &|range_end| range_end == b"\x00")
 }
 
-/// Names are the first field of a user or role that is added.
+/// Whether field 1, which holds the name of a new user or role, is too long for etcd's database.
 fn is_long_name(_: &str, fields: &[Field]) -> bool {
     has_bytes_field(fields, 1, &|name| name.len() > 32_768)
 }
@@ -159,7 +161,7 @@ fn has_sort_target_without_order(message: &str, fields: &[Field]) -> bool {
     message == "RangeRequest" && order == 0 && target != 0
 }
 
-/// The reason for a difference, if there is one.
+/// Returns the reason for a difference, or `None` if the difference is unexpected.
 pub(super) fn reason(
     call: &Call,
     method: &Method,
@@ -180,19 +182,20 @@ mod tests {
     fn known_difference_matches_only_its_cause() {
         let methods = methods();
         let reason = |text: &str, etcd: &Outcome, ours: &Outcome| {
-            let call = Call::parse(text).expect("a call");
+            let call = Call::parse(text).unwrap();
             reason(&call, &methods[&call.method], etcd, ours)
         };
         let succeeded = Outcome::Succeeded(String::new());
         let duplicate = "etcdserver: duplicate key given in txn request".to_owned();
         let rejected = Outcome::Rejected(Code::InvalidArgument, duplicate);
         let exited = Outcome::Exited("panicked".to_owned());
-        // Deletes from "a" on, then puts "a"; and the same up to "b".
+        // Both transactions delete a range and then put "a". The first range is every key from "a",
+        // and the second ends at "b".
         let open_ended = "KV/Txn=12081a060a0161120100120512030a0161";
         let bounded = "KV/Txn=12081a060a0161120162120512030a0161";
         assert!(reason(open_ended, &succeeded, &rejected).is_some());
         assert!(reason(bounded, &succeeded, &rejected).is_none());
-        // A range by version without an order.
+        // A range request that sorts by version but sets no sort order.
         assert!(reason("KV/Range=0a01613001", &succeeded, &succeeded).is_some());
         for call in [open_ended, bounded, "KV/Range=0a01613001", "KV/Put=0a0161"] {
             assert!(reason(call, &succeeded, &exited).is_none(), "{call}");

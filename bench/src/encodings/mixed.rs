@@ -1,5 +1,7 @@
-//! One cluster of etcd and Quorate members: each call goes to one of them, and all have to live, to apply it and to hold
-//! the same afterwards. The leadership goes round.
+//! Fuzzes one cluster of etcd and Quorate members.
+//!
+//! Each call goes to one member. Every member must apply it without crashing, and all must end the
+//! round with the same data. Leadership rotates between rounds.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,24 +22,24 @@ use crate::fleet::client_pool::ClientPool;
 use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
-/// How long all members may take until they hold the same.
+/// The timeout for all members to converge on the same data.
 const AGREEMENT: Duration = Duration::from_secs(10);
 
-/// The cluster.
+/// A harness that runs one cluster of both server types.
 pub(super) struct MixedCluster<'a> {
     directory: &'a Path,
     methods: &'a BTreeMap<String, Method>,
-    /// etcd and Quorate, which take turns.
+    /// The server that each member runs, alternating between etcd and Quorate.
     servers: Vec<Server>,
     running: Option<Running>,
-    /// Whose turn it is to lead.
+    /// The index of the member that leads the next round.
     leader: usize,
     stats: Stats,
 }
 
 struct Running {
     fleet: Fleet,
-    /// Their data and logs; they go with them.
+    /// Holds the members' data and logs, which are deleted on drop.
     _directory: TempDir,
     names: Vec<String>,
     clients: Vec<Client>,
@@ -87,7 +89,8 @@ impl<'a> MixedCluster<'a> {
         Ok(running)
     }
 
-    /// What a member that has ended means: `None` if an etcd has ended by a fault that is known.
+    /// Turns a member's exit after `calls[index]` into a difference, unless a known etcd bug
+    /// explains it.
     async fn classify_exit(
         &mut self,
         calls: &[Call],
@@ -105,7 +108,8 @@ impl<'a> MixedCluster<'a> {
                 known_differences::reason(call, &self.methods[&call.method], &exit, &alive)
             {
                 *self.stats.accepted.entry(reason).or_default() += 1;
-                // Perhaps an earlier call, to another member, was the cause: then it happens again without this one.
+                // An earlier call to another member may be the real cause, so replay the round up
+                // to this call.
                 return Box::pin(self.replay(&calls[..index])).await;
             }
         }
@@ -121,7 +125,8 @@ impl<'a> MixedCluster<'a> {
 }
 
 impl Running {
-    /// Empties the cluster, gives the leadership to a member and turns authentication on if it is wanted.
+    /// Clears the cluster's data, transfers leadership to member `leader`, and enables
+    /// authentication if requested.
     async fn begin_round(&mut self, leader: usize, with_auth: bool) -> Result<(), String> {
         self.disable_auth().await?;
         self.fleet.transfer_leadership(&self.names[leader]).await?;
@@ -138,7 +143,7 @@ impl Running {
         Ok(())
     }
 
-    /// The fleet is asked without a token whether its members serve.
+    /// Disables authentication, because the fleet's readiness checks send no token.
     async fn disable_auth(&mut self) -> Result<(), String> {
         state::disable_auth(&mut self.clients[0]).await?;
         for client in &mut self.clients {
@@ -147,7 +152,8 @@ impl Running {
         Ok(())
     }
 
-    /// Waits until all members hold the same; otherwise, what two of them hold.
+    /// Waits until all members have the same data. On timeout, returns the first line of state that
+    /// differs between two members.
     async fn wait_for_convergence(
         &mut self,
         methods: &BTreeMap<String, Method>,
@@ -234,7 +240,7 @@ impl Harness for MixedCluster<'_> {
         self.leader = (self.leader + 1) % self.servers.len();
     }
 
-    /// Restarts one member after the other.
+    /// Restarts the members one at a time, and compares their data after each restart.
     async fn finish(&mut self) -> Result<Option<Difference>, String> {
         let Some(mut running) = self.running.take() else {
             return Ok(None);

@@ -1,9 +1,10 @@
-//! The same requests in every encoding that protobuf permits, to etcd and Quorate.
+//! Differential fuzzer for the protobuf encoding of requests, run against etcd and Quorate.
 //!
-//! A request means what a server reads from its bytes, and the same bytes are read again from the log by every member of a
-//! cluster, of either kind. So requests are made as bytes: ordinary calls (`calls`) with oddities (`oddities`). They are
-//! played on a stage: one member of each kind, whose answers are compared (`pair`), or one cluster of both (`mixed`). A
-//! difference that has no reason in `accepted` is made as small as it gets (`shrink`) and ends the run.
+//! Every member of a cluster decodes a request again from the Raft log, so etcd and Quorate must
+//! interpret the same bytes identically. The fuzzer generates requests (`calls`) and mutates their
+//! encoding (`mutations`). It sends them either to one server of each kind (`pair`) or to a cluster
+//! of both kinds (`mixed`). A difference that is not listed in `known_differences` is minimized
+//! (`shrink`) and fails the run.
 
 mod calls;
 mod client;
@@ -35,10 +36,10 @@ use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
 use schema::{Method, format_request, methods};
 
-/// One round of so many has authentication on.
+/// Authentication is enabled in one out of this many rounds, on average.
 const AUTH_ROUND_ONE_IN: u32 = 4;
 
-/// What is asked, and which member.
+/// Options of the `encodings` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Path to the etcd binary.
@@ -69,41 +70,43 @@ pub(crate) struct Options {
     calls: Vec<String>,
 }
 
-/// Where calls are played.
+/// A set of servers that executes calls and detects differences between them.
 trait Harness {
-    /// Plays calls on servers that hold nothing, and says what first differed without a reason.
+    /// Executes `calls` on empty servers, and returns the first unexpected difference.
     async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String>;
 
-    /// Another member leads, if there is one.
+    /// Makes the next member the leader of later rounds, if there are several members.
     fn rotate_leader(&mut self) {}
 
-    /// Restarts what runs; it has to hold the same.
+    /// Restarts the running servers and checks that their data still matches.
     async fn finish(&mut self) -> Result<Option<Difference>, String>;
 
     fn stats(&self) -> &Stats;
 }
 
-/// What is counted beside differences.
+/// Counters for the final report.
 #[derive(Debug, Default)]
 struct Stats {
-    /// Reasons for differences that are meant.
+    /// The number of known, intentional differences, by reason.
     accepted: BTreeMap<&'static str, u64>,
-    /// What requests were refused with: by etcd, if each goes to both.
+    /// The number of rejected requests, by error message. When each request goes to both servers,
+    /// only etcd's errors count.
     rejections: BTreeMap<String, u64>,
 }
 
-/// What differed.
+/// An unexpected difference between two servers.
 #[derive(Debug)]
 struct Difference {
-    /// How many calls it took.
+    /// The number of calls executed when the difference appeared.
     call_count: usize,
     description: String,
-    /// By etcd and ours, or by two members.
+    /// The two conflicting results: etcd's and Quorate's, or those of two members.
     outcomes: [String; 2],
 }
 
 impl Difference {
-    /// What tells it from others, as far as its first words do.
+    /// Returns a key for deduplicating differences: the description and the start of each outcome,
+    /// without digits.
     fn signature(&self) -> String {
         const PREFIX_CHARS: usize = 70;
         let outcome = self.outcomes.each_ref().map(|outcome| {
@@ -114,9 +117,9 @@ impl Difference {
     }
 }
 
-/// Runs the test; `true` if there was no difference without a reason.
+/// Runs the test. Returns `true` if there was no unexpected difference.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    // Members dial the peer URLs that they are told, and some of those are strange.
+    // Use an isolated network, because members dial the fuzzed peer URLs that they are given.
     network::enter_loopback_only()?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let methods = methods();
@@ -150,7 +153,7 @@ async fn run_on(
     let mut counts = BTreeMap::<String, u64>::new();
     let mut sent = 0;
     let mut rounds = rounds_from_args(options)?;
-    // How often there was which difference, by its first words.
+    // The number of occurrences of each difference, by signature.
     let mut differences = BTreeMap::<String, u64>::new();
     while sent < options.requests && differences.len() < options.differences_max {
         let calls = match &mut rounds {
@@ -216,7 +219,8 @@ async fn run_on(
     Ok(differences.is_empty())
 }
 
-/// The requests of the command line, once for each member that may lead.
+/// Parses `--calls`, if given, and repeats the calls as one round per member, so that each member
+/// leads once.
 fn rounds_from_args(options: &Options) -> Result<Option<Vec<Vec<Call>>>, String> {
     if options.calls.is_empty() {
         return Ok(None);
@@ -226,7 +230,7 @@ fn rounds_from_args(options: &Options) -> Result<Option<Vec<Vec<Call>>>, String>
     Ok(Some(vec![calls?; times]))
 }
 
-/// A random call, in the name of a user if authentication is on.
+/// Generates a random call with a mutated encoding. If `with_auth` is set, a random user sends it.
 fn random_call(random: &mut SmallRng, methods: &BTreeMap<String, Method>, with_auth: bool) -> Call {
     let (method, message) = CallGenerator { random }.next();
     let message = Mutator { random }.apply(message, &methods[method].request);
@@ -234,12 +238,12 @@ fn random_call(random: &mut SmallRng, methods: &BTreeMap<String, Method>, with_a
         method: method.to_owned(),
         message: Bytes::from(message),
         member: random.random_range(0..9),
-        // The last of them has no token.
+        // User 3 has no token, so its calls are anonymous.
         user: with_auth.then(|| [0, 0, 0, 1, 1, 2, 2, 3][random.random_range(0..8)]),
     }
 }
 
-/// What differs, as text, as bytes, and as the command that shows it again.
+/// Formats a difference with the calls that cause it and a command that reproduces it.
 fn report(
     options: &Options,
     methods: &BTreeMap<String, Method>,
@@ -271,7 +275,7 @@ fn report(
     text + "\n"
 }
 
-/// Long answers are the same for the most part.
+/// Truncates a long outcome for the report, because most of it is the same on both servers.
 fn truncated(outcome: &str) -> String {
     const CHARS_MAX: usize = 2000;
     match outcome.char_indices().nth(CHARS_MAX) {

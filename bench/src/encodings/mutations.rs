@@ -1,9 +1,9 @@
-//! What else may stand in an encoded message than what the usual libraries write.
+//! Mutates protobuf messages into non-canonical encodings that common libraries never write.
 //!
-//! A reader of protobuf keeps or skips fields that it does not know, takes the last of several values, merges messages that
-//! come in parts, and takes numbers that are longer than they must be. All of that is legal, and so has to mean the same to
-//! every member that reads it, from a client or from the log. A few messages are broken on purpose:
-//! members must refuse them.
+//! A protobuf decoder must accept unknown fields, duplicate fields (the last value wins), nested
+//! messages split into parts, and overlong varints. Every member must interpret these identically,
+//! whether they come from a client or from the Raft log. A few messages are corrupted on purpose,
+//! and members must reject them.
 
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor};
 use rand::RngExt;
@@ -12,11 +12,11 @@ use rand::seq::{IndexedMutRandom, IndexedRandom, SliceRandom};
 
 use super::wire::{Field, Value, encode, parse, put_varint};
 
-/// Of a hundred calls so many are left as they are.
+/// The percentage of messages that are not mutated.
 const UNCHANGED_PERCENT: u32 = 15;
 const MALFORMED_PERCENT: u32 = 2;
 const MUTATIONS_MAX: usize = 4;
-/// Numbers of fields that no message has, up to the highest there is.
+/// Field numbers that no request defines, up to the largest that protobuf allows.
 const UNKNOWN_FIELD_NUMBERS: [u32; 8] = [15, 16, 63, 99, 2047, 19_000, 65_536, (1 << 29) - 1];
 const NUMBERS: [u64; 9] = [
     0,
@@ -29,7 +29,7 @@ const NUMBERS: [u64; 9] = [
     i32::MAX as u64,
     i64::MIN as u64,
 ];
-/// Texts within the rules of UTF-8, and at the end some that are not.
+/// Strings to test. The first eight are valid UTF-8, and the rest are not.
 const TEXTS: [&[u8]; 12] = [
     b"",
     b"a",
@@ -45,18 +45,19 @@ const TEXTS: [&[u8]; 12] = [
     b"\xf4\x90\x80\x80",
 ];
 
-/// Makes messages odd.
+/// Applies random mutations to the encoding of a message.
 pub(super) struct Mutator<'a> {
     pub(super) random: &'a mut SmallRng,
 }
 
 impl Mutator<'_> {
-    /// The message with some oddities, or as it was.
+    /// Returns the message with a few random mutations, or occasionally unchanged or corrupted.
     pub(super) fn apply(&mut self, bytes: Vec<u8>, descriptor: &MessageDescriptor) -> Vec<u8> {
         if self.chance(UNCHANGED_PERCENT) {
             return bytes;
         }
-        let mut fields = parse(&bytes, Some(descriptor)).expect("an ordinary message");
+        let mut fields =
+            parse(&bytes, Some(descriptor)).expect("the generator encodes valid messages");
         for _ in 0..self.random.random_range(1..=MUTATIONS_MAX) {
             self.mutate_nested(&mut fields, descriptor);
         }
@@ -73,10 +74,12 @@ impl Mutator<'_> {
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        *from.choose(self.random).expect("a choice")
+        *from
+            .choose(self.random)
+            .expect("the list of choices is not empty")
     }
 
-    /// Goes down into messages for a while, then does one thing there.
+    /// Descends to a random nesting depth and applies one mutation there.
     fn mutate_nested(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let messages: Vec<_> = fields
             .iter()
@@ -116,7 +119,7 @@ impl Mutator<'_> {
         fields.insert(index, field);
     }
 
-    /// A value of any wire type.
+    /// Returns a value of a random wire type.
     fn arbitrary_value(&mut self, depth: usize) -> Value {
         match self.random.random_range(0..6) {
             0 => Value::Varint(self.pick(&NUMBERS)),
@@ -146,7 +149,8 @@ impl Mutator<'_> {
         known.choose(self.random).cloned()
     }
 
-    /// The number of a known field, with a value that it cannot have: a stranger to every reader.
+    /// Inserts a known field number with the wrong wire type, which decoders must treat as an
+    /// unknown field.
     fn insert_wrong_wire_type(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let Some(known) = self.known_field(descriptor) else {
             return;
@@ -163,7 +167,7 @@ impl Mutator<'_> {
         }
     }
 
-    /// A value that the field may have.
+    /// Returns a value of the field's declared type.
     fn valid_value(&mut self, known: &FieldDescriptor) -> Value {
         match known.kind() {
             Kind::Message(_) => Value::Message(Vec::new()),
@@ -172,7 +176,8 @@ impl Mutator<'_> {
         }
     }
 
-    /// A known field once more, before what is there or after it; of a `oneof` perhaps another member.
+    /// Inserts another occurrence of a known field, before or after the existing fields. In a
+    /// `oneof`, this may set a different variant.
     fn duplicate_field(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let Some(known) = self.known_field(descriptor) else {
             return;
@@ -185,7 +190,7 @@ impl Mutator<'_> {
         }
     }
 
-    /// A message in two parts that merge.
+    /// Splits a nested message into two occurrences of its field, which decoders must merge.
     fn split_message(&mut self, fields: &mut Vec<Field>) {
         let index = fields
             .iter()
@@ -221,7 +226,7 @@ impl Mutator<'_> {
         };
     }
 
-    /// What no reader may take.
+    /// Truncates the message or appends invalid wire data.
     fn corrupt(&mut self, mut bytes: Vec<u8>) -> Vec<u8> {
         match self.random.random_range(0..6) {
             0 => bytes.truncate(self.random.random_range(0..=bytes.len())),
@@ -266,7 +271,11 @@ mod tests {
         let first = generate(1);
         assert_eq!(first, generate(1));
         let distinct: std::collections::BTreeSet<_> = first.iter().collect();
-        assert!(distinct.len() > 150, "{} of 300", distinct.len());
+        assert!(
+            distinct.len() > 150,
+            "only {} of 300 messages are distinct",
+            distinct.len()
+        );
         assert!(first.contains(&bytes));
     }
 }

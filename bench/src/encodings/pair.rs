@@ -1,5 +1,5 @@
-//! One etcd and one Quorate member side by side: the same calls to both, every answer compared, and after each round
-//! what they hold.
+//! Fuzzes a single-member etcd and a single-member Quorate side by side. It sends each call to both
+//! and compares the responses, then compares the servers' data after each round.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,26 +21,27 @@ use crate::fleet::client_pool::ClientPool;
 use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
-/// A lease that ends sooner is revoked at once: clocks decide nothing.
+/// A lease with a shorter TTL, in seconds, is revoked immediately, so results never depend on
+/// timing.
 const TTL_MIN: i64 = 1000;
 
-/// The two servers.
+/// A harness that sends every call to both servers.
 pub(super) struct ServerPair<'a> {
     directory: &'a Path,
     methods: &'a BTreeMap<String, Method>,
-    /// etcd and Quorate.
+    /// The binaries and flags of etcd and Quorate, in that order.
     servers: [Server; 2],
     running: Option<[RunningServer; 2]>,
     stats: Stats,
 }
 
-/// One of them.
+/// A running single-member cluster and its client.
 struct RunningServer {
     fleet: Fleet,
-    /// Its data and log; they go with it.
+    /// Holds the member's data and log, which are deleted on drop.
     _directory: TempDir,
     client: Client,
-    /// The id of the member that was added last.
+    /// The ID of the most recently added member.
     added_member_id: u64,
     initial_auth_revision: u64,
 }
@@ -60,7 +61,7 @@ impl<'a> ServerPair<'a> {
         }
     }
 
-    /// Both without any data, started anew if one has ended.
+    /// Returns both servers with no data. Starts new servers if the running ones cannot be reset.
     async fn prepare_round(&mut self, with_auth: bool) -> Result<[RunningServer; 2], String> {
         if let Some(mut servers) = self.running.take()
             && begin_round(&mut servers, with_auth).await.is_ok()
@@ -77,7 +78,7 @@ impl<'a> ServerPair<'a> {
         Ok(servers)
     }
 
-    /// What both hold after a round, as the index after its last call.
+    /// Compares the servers' data after `calls`. A difference is attributed to all of the calls.
     async fn compare_states(
         &self,
         servers: &mut [RunningServer; 2],
@@ -117,7 +118,7 @@ impl Harness for ServerPair<'_> {
                 if etcd.is_rejected() && ours.is_rejected() {
                     continue;
                 }
-                // What they hold may differ from here on.
+                // After a known difference the servers' data may diverge, so reset both.
                 self.running = Some(servers);
                 servers = self.prepare_round(with_auth).await?;
                 continue;
@@ -146,7 +147,7 @@ impl Harness for ServerPair<'_> {
             .iter_mut()
             .any(|server| server.fleet.check_alive().is_err())
         {
-            // That was reported.
+            // The exit was already reported as a difference.
             return Ok(None);
         }
         for server in &mut servers {
@@ -159,7 +160,7 @@ impl Harness for ServerPair<'_> {
     }
 }
 
-/// Empties both, at the same revision, and turns authentication on if it is wanted.
+/// Clears both servers, brings them to the same revision, and enables authentication if requested.
 async fn begin_round(servers: &mut [RunningServer; 2], with_auth: bool) -> Result<(), String> {
     let [etcd, ours] = servers;
     let (etcd_revision, ours_revision) = tokio::join!(
@@ -206,7 +207,8 @@ impl RunningServer {
         let message = substitute_member_id(call, self.added_member_id);
         let result = self.client.call_as(call.user, &call.method, message).await;
         if is_transport_error(&result) {
-            // A process that ends closes its connections first.
+            // A crashing server closes its connections before it exits, so wait briefly for the
+            // exit.
             let exit = until("waiting for a member to exit", async || {
                 self.fleet.exited_member().ok_or_else(String::new)
             });
@@ -221,7 +223,7 @@ impl RunningServer {
         outcome(&result, method)
     }
 
-    /// Remembers a new guest, and ends a lease that would end by itself.
+    /// Records the ID of an added member, and revokes a new lease that could expire during the run.
     async fn follow_up(&mut self, method: &str, messages: &[Bytes]) {
         let Some(message) = messages.first().cloned() else {
             return;
@@ -245,8 +247,11 @@ impl RunningServer {
     }
 }
 
-/// The message as a server gets it: with the id of its own guest, which stands outermost, where no length counts it. An
-/// added member is a learner, whatever the message says before: a voter that never comes would leave no majority.
+/// Returns the call's message with [`MEMBER_ID_PLACEHOLDER`] replaced by `added_member_id`. Member
+/// IDs are top-level fields, so no enclosing length changes.
+///
+/// `MemberAdd` is forced to add a learner, because a voter that never starts would cost the cluster
+/// its quorum.
 pub(super) fn substitute_member_id(call: &Call, added_member_id: u64) -> Bytes {
     if call.service() != "Cluster" {
         return call.message.clone();

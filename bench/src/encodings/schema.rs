@@ -1,4 +1,5 @@
-//! What the descriptors say of the API: methods, and messages as text that can be read and compared.
+//! Uses protobuf reflection to list the API's methods and to format messages for display and
+//! comparison.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +7,24 @@ use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 use super::wire::{Field, Value, parse};
 
-/// The services whose calls are made.
+/// The gRPC services that the fuzzer calls.
 const SERVICES: [&str; 5] = ["KV", "Lease", "Auth", "Cluster", "Maintenance"];
-/// Bytes of a value that are shown.
+/// Longer byte strings are truncated in reports.
 const QUOTED_BYTES_MAX: usize = 60;
-/// Servers choose lease ids above this; those of the generator are smaller.
+/// Lease IDs that a server assigns are at least this large. The generator's IDs are smaller.
 pub(super) const SERVER_LEASE_ID_MIN: u64 = 1 << 40;
 
-/// The messages of one method.
+/// The request and response types of a gRPC method.
 #[derive(Clone, Debug)]
 pub(super) struct Method {
     pub(super) request: MessageDescriptor,
     pub(super) response: MessageDescriptor,
 }
 
-/// All methods, by names such as `KV/Put`.
+/// Returns the methods of all fuzzed services, by names such as `KV/Put`.
 pub(super) fn methods() -> BTreeMap<String, Method> {
     let pool = DescriptorPool::decode(quorate_proto::FILE_DESCRIPTOR_SET);
-    let pool = pool.expect("the descriptors are whole");
+    let pool = pool.expect("the embedded descriptor set is valid");
     let services = pool.services().filter(|service| {
         service.package_name() == "etcdserverpb" && SERVICES.contains(&service.name())
     });
@@ -37,7 +38,7 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
         .collect()
 }
 
-/// Bytes as a reader sees them.
+/// Formats bytes as an escaped, quoted string, truncated if long.
 pub(super) fn quoted(bytes: &[u8]) -> String {
     if bytes.len() <= QUOTED_BYTES_MAX {
         return format!("\"{}\"", bytes.escape_ascii());
@@ -46,7 +47,8 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"... ({} bytes)", head.escape_ascii(), bytes.len())
 }
 
-/// A request with everything that is odd in it.
+/// Formats a request with all encoding details, such as unknown fields, duplicates and varint
+/// padding.
 pub(super) fn format_request(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
     match parse(bytes, Some(descriptor)) {
         Some(fields) => format!("{{{}}}", format_fields(&fields, Some(descriptor))),
@@ -85,8 +87,8 @@ fn format_fields(fields: &[Field], descriptor: Option<&MessageDescriptor>) -> St
     formatted.collect::<Vec<_>>().join(", ")
 }
 
-/// An answer without what may differ between servers that do the same: ids that they choose, raft terms, what is left of
-/// a lease's time, and the order of what has none.
+/// Formats a response without the parts that may differ between correct servers: server-assigned
+/// IDs, Raft terms, remaining lease TTLs, and the order of unordered lists.
 pub(super) fn normalize(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
     let Some(fields) = parse(bytes, Some(descriptor)) else {
         return format!("malformed message: {}", quoted(bytes));
@@ -95,7 +97,7 @@ pub(super) fn normalize(bytes: &[u8], descriptor: &MessageDescriptor) -> String 
 }
 
 fn normalize_fields(fields: &[Field], descriptor: &MessageDescriptor) -> String {
-    // A member that runs has a name, and the URLs that were free when it was started.
+    // Only a running member has a name (field 2). Its URLs contain randomly chosen ports.
     let is_running = descriptor.name() == "Member" && fields.iter().any(|field| field.number == 2);
     let mut parts: Vec<String> = Vec::new();
     for field in fields {

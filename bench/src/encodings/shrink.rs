@@ -1,4 +1,5 @@
-//! The smallest calls that still show a difference: first fewer calls, then less in each.
+//! Test case minimization (delta debugging): removes calls, then simplifies each remaining call,
+//! while a difference still reproduces.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,10 +9,12 @@ use super::schema::Method;
 use super::wire::{Field, Value, encode, parse};
 use super::{Difference, Harness};
 
-/// How long is tried: each attempt that succeeds may start servers anew.
+/// The time budget for shrinking. Attempts can be slow, because reproducing a difference may
+/// restart the servers.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Tries calls until nothing can be left out, or for a while.
+/// Shrinks `calls` until nothing more can be removed or the time budget runs out. Returns the
+/// smallest reproducer and its difference.
 pub(super) async fn shrink(
     stage: &mut impl Harness,
     methods: &BTreeMap<String, Method>,
@@ -23,7 +26,7 @@ pub(super) async fn shrink(
         Ok(found) if Instant::now() < deadline => found,
         _ => None,
     };
-    // Most often the last call is all that is needed, or those of its service.
+    // Usually the last call alone, or the calls to its service, reproduce the difference.
     let last = calls[calls.len() - 1].clone();
     let of_service = calls.iter().filter(|call| call.service() == last.service());
     for candidate in [vec![last.clone()], of_service.cloned().collect()] {
@@ -49,7 +52,8 @@ pub(super) async fn shrink(
                 None => start = end,
             }
         }
-        // What was needed may no longer be when something after it is gone.
+        // Repeat the single-call pass while it makes progress, because removing a call can make an
+        // earlier call unnecessary.
         if length > 1 || calls.len() == before {
             length /= 2;
         }
@@ -75,8 +79,11 @@ pub(super) async fn shrink(
     (calls, difference)
 }
 
-/// The message with its `step`-th part made simpler; `None` if there are fewer. A part that was made simpler is simple, or
-/// is made simpler again as the same step.
+/// Returns the message with its `step`-th possible simplification applied, or `None` if there are
+/// not that many.
+///
+/// After keeping a simplification, the caller retries the same `step`, which then selects the next
+/// candidate.
 fn simplified(fields: &[Field], mut step: usize) -> Option<Vec<Field>> {
     let mut fields = fields.to_vec();
     simplify(&mut fields, &mut step).then_some(fields)
@@ -128,7 +135,7 @@ mod tests {
     #[test]
     fn each_simplification_is_tried_once() {
         let bytes = b"\x12\x84\x00abcd\x1b\x08\x01\x1c";
-        let fields = parse(bytes, None).expect("a message");
+        let fields = parse(bytes, None).unwrap();
         let mut results = Vec::new();
         while let Some(smaller) = simplified(&fields, results.len()) {
             results.push(encode(&smaller));

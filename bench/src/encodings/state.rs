@@ -1,4 +1,4 @@
-//! What a server holds: emptied before each round, and told line by line to be compared.
+//! Resets a server's state before each round, and dumps it as text for comparison.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,20 @@ use tonic::metadata::{Ascii, MetadataValue};
 use super::client::Client;
 use super::schema::{Method, normalize};
 
-/// One round's keys are all that is ever there.
+/// Selects every key when used as both `key` and `range_end`.
 const ALL_KEYS: &[u8] = b"\x00";
-/// Written to have the revisions of two servers meet.
+/// The key that is written to bring two servers to the same revision.
 const FILLER_KEY: &[u8] = b"filler";
 
-/// The users while authentication is on, with a role each; the first may everything.
+/// The users of rounds with authentication. Each has the role at the same index in [`ROLES`].
 const USERS: [&str; 3] = ["root", "a", "e\u{301}\u{10ffff}"];
 const ROLES: [&str; 3] = ["root", "b", "\u{202e}a\u{0}"];
 const PASSWORD: &str = "p";
-/// The keys that the others may read and write.
+/// The start of the key range that non-root users may read and write.
 const PERMITTED_START: &[u8] = b"a";
 const PERMITTED_END: &[u8] = b"b\x00";
 
-/// An ordinary request and its answer.
+/// Sends a canonically encoded request as root and decodes the response.
 async fn unary<R: Message + Default>(
     client: &mut Client,
     method: &str,
@@ -39,7 +39,7 @@ async fn unary<R: Message + Default>(
     R::decode(message.clone()).map_err(|error| format!("{method}: {error}"))
 }
 
-/// Makes users with rights, turns authentication on and logs all of them in.
+/// Creates the users and their roles, enables authentication, and logs every user in.
 pub(super) async fn enable_auth(client: &mut Client) -> Result<(), String> {
     for (user, role) in USERS.into_iter().zip(ROLES) {
         let add = pb::AuthUserAddRequest {
@@ -85,7 +85,8 @@ async fn log_in(client: &mut Client, user: &str) -> Result<MetadataValue<Ascii>,
         .map_err(|_| format!("the auth token of user {user} is not a valid header value"))
 }
 
-/// Logs root in once more, since calls may have ended every login. `false` if authentication is off.
+/// Refreshes root's token, which fuzzed calls may have invalidated. Returns `false` if
+/// authentication is disabled.
 async fn log_in_again(client: &mut Client) -> Result<bool, String> {
     if client.tokens.is_empty() {
         return Ok(false);
@@ -98,7 +99,7 @@ async fn log_in_again(client: &mut Client) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Turns authentication off, if it is on.
+/// Disables authentication if it is enabled.
 pub(super) async fn disable_auth(client: &mut Client) -> Result<(), String> {
     if log_in_again(client).await? {
         let disable = pb::AuthDisableRequest {};
@@ -108,7 +109,8 @@ pub(super) async fn disable_auth(client: &mut Client) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes all keys, leases, users, roles and guests. Returns the revision.
+/// Disables authentication and removes all keys, leases, users, roles and added members. Returns
+/// the revision of the key deletion.
 pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
     disable_auth(client).await?;
     let all = pb::DeleteRangeRequest {
@@ -142,7 +144,7 @@ pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
         pb::MemberListRequest { linearizable },
     )
     .await?;
-    // A guest never runs, so it has published no name.
+    // Members that the fuzzer added never start, so they have no name.
     for member in members
         .members
         .iter()
@@ -154,7 +156,8 @@ pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
     Ok(deleted.header.map_or(0, |header| header.revision))
 }
 
-/// Writes until a revision is reached, deletes what it wrote and forgets all history.
+/// Writes a filler key until the store reaches revision `target`, then deletes the key and compacts
+/// all history.
 pub(super) async fn advance_revision(
     client: &mut Client,
     mut revision: i64,
@@ -182,14 +185,15 @@ pub(super) async fn advance_revision(
     Ok(())
 }
 
-/// How many changes of users, roles and permissions there have been.
+/// Returns the auth revision, which counts changes to users, roles and permissions.
 pub(super) async fn auth_revision(client: &mut Client) -> Result<u64, String> {
     let status: pb::AuthStatusResponse =
         unary(client, "Auth/AuthStatus", pb::AuthStatusRequest {}).await?;
     Ok(status.auth_revision)
 }
 
-/// Everything that can be asked of the state, as lines. The revision of users and roles counts from `auth_base`.
+/// Returns the server's keys, hash, leases, members, users and roles as normalized lines of text.
+/// The auth revision is relative to `initial_auth_revision`.
 pub(super) async fn dump(
     client: &mut Client,
     methods: &BTreeMap<String, Method>,
@@ -249,7 +253,7 @@ pub(super) async fn dump(
     Ok(lines)
 }
 
-/// The first line that differs, if one does.
+/// Returns the first pair of lines that differ, if any.
 pub(super) fn first_difference<'a>(
     one: &'a [String],
     other: &'a [String],

@@ -1,11 +1,12 @@
-//! Protobuf messages as they stand on the wire: fields in their order, with every freedom that the encoding leaves.
+//! A lossless model of the protobuf wire format, which preserves field order, duplicates and varint
+//! padding.
 //!
-//! What is read here and written again has the same bytes. Which fields hold messages is the descriptors' word; everything
-//! else is left as it came.
+//! Parsing a message and encoding it again yields the same bytes. The descriptor determines which
+//! fields are nested messages, and other length-delimited fields stay raw bytes.
 
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// Wire types.
+/// Protobuf wire types.
 const VARINT: u64 = 0;
 const FIXED64: u64 = 1;
 const BYTES: u64 = 2;
@@ -13,23 +14,24 @@ const GROUP: u64 = 3;
 const GROUP_END: u64 = 4;
 const FIXED32: u64 = 5;
 
-/// Bytes of the longest varint.
+/// The maximum encoded length of a varint.
 const VARINT_BYTES_MAX: usize = 10;
-/// Groups within groups that are read; deeper ones are no message to us.
+/// The maximum nesting depth of groups. A deeper message is treated as malformed.
 const GROUP_DEPTH_MAX: usize = 200;
 
-/// One field.
+/// One occurrence of a field in an encoded message.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Field {
     pub(super) number: u32,
     pub(super) value: Value,
-    /// Bytes that the varint of its number is longer than it must be.
+    /// The number of redundant bytes in the tag's varint.
     pub(super) tag_padding: usize,
-    /// The same for its value, if that is a varint, or for its length.
+    /// The number of redundant bytes in the value's varint, or in the length prefix of a
+    /// length-delimited value.
     pub(super) padding: usize,
 }
 
-/// What a field holds.
+/// A field's value, by wire type.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     Varint(u64),
@@ -41,7 +43,7 @@ pub(super) enum Value {
 }
 
 impl Field {
-    /// Encoded in the usual way.
+    /// Creates a field without varint padding.
     pub(super) fn new(number: u32, value: Value) -> Self {
         Self {
             number,
@@ -52,7 +54,7 @@ impl Field {
     }
 }
 
-/// The bytes of a message.
+/// Encodes the fields in the given order.
 pub(super) fn encode(fields: &[Field]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for field in fields {
@@ -92,7 +94,7 @@ pub(super) fn encode(fields: &[Field]) -> Vec<u8> {
     bytes
 }
 
-/// Appends a varint that is `padding` bytes longer than it must be, as far as varints go.
+/// Appends a varint with `padding` redundant bytes, limited to the maximum varint length.
 pub(super) fn put_varint(bytes: &mut Vec<u8>, mut number: u64, padding: usize) {
     let start = bytes.len();
     while number >= 0x80 {
@@ -101,12 +103,13 @@ pub(super) fn put_varint(bytes: &mut Vec<u8>, mut number: u64, padding: usize) {
     }
     bytes.push(number as u8);
     for _ in 0..padding.min(VARINT_BYTES_MAX - (bytes.len() - start)) {
-        *bytes.last_mut().expect("just pushed") |= 0x80;
+        *bytes.last_mut().expect("the varint has at least one byte") |= 0x80;
         bytes.push(0);
     }
 }
 
-/// Reads a message, and those in it that the descriptor tells of; `None` if it is none.
+/// Parses a message, including the nested messages that `descriptor` declares. Returns `None` if
+/// the message is malformed.
 pub(super) fn parse(
     mut bytes: &[u8],
     descriptor: Option<&MessageDescriptor>,
@@ -172,7 +175,7 @@ fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     Some(head)
 }
 
-/// A varint, and how many bytes it is longer than it must be.
+/// Consumes a varint, and returns its value and its number of redundant bytes.
 fn take_varint(bytes: &mut &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
     for index in 0..VARINT_BYTES_MAX {
@@ -217,12 +220,12 @@ mod tests {
     #[test]
     fn malformed_messages_are_rejected() {
         let malformed: [&[u8]; 6] = [
-            b"\x00\x01",                                     // field 0
-            b"\x0a\x05ab",                                   // cut off
-            b"\x0b\x08\x01",                                 // a group without an end
-            b"\x0b\x14",                                     // the end of another one
-            b"\x0e",                                         // no wire type
-            b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02", // more than 64 bits
+            b"\x00\x01",                                     // field number 0
+            b"\x0a\x05ab",                                   // truncated value
+            b"\x0b\x08\x01",                                 // unterminated group
+            b"\x0b\x14",                                     // mismatched end of group
+            b"\x0e",                                         // invalid wire type
+            b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02", // varint over 64 bits
         ];
         for bytes in malformed {
             assert_eq!(parse(bytes, None), None, "{bytes:02x?}");

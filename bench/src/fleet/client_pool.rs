@@ -1,7 +1,7 @@
-//! The clients of a fleet: a few for each member, which ask that member only.
+//! The client pool of a fleet: a few clients per member, each pinned to that member.
 //!
-//! So a write is acknowledged whenever any member can have one written, and what a client cannot reach never hides what
-//! another one can.
+//! Pinning means that some write succeeds whenever any member can commit one, so an unreachable
+//! member never hides the availability of the others.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,16 +12,16 @@ use tokio::task::JoinHandle;
 
 use crate::recorded::{ClientConfig, HistoryRecorder, client, connect};
 
-/// Clients that come and go with the members.
+/// Clients that start and stop as members join and leave.
 pub(crate) struct ClientPool {
     pub(crate) recorder: Arc<HistoryRecorder>,
-    /// Members whose word on the past is taken: those that serve and are not away.
+    /// Client URLs of the online voters, from which the write history may be read.
     pub(crate) online_urls: Arc<Mutex<Vec<String>>>,
     clients_per_member: usize,
     think_time: Duration,
     seed: u64,
     clients_created: usize,
-    /// What ends the clients of a member, by its URL.
+    /// The flag that stops each member's clients, by the member's client URL.
     stop_flags: BTreeMap<String, Arc<AtomicBool>>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -40,7 +40,7 @@ impl ClientPool {
         }
     }
 
-    /// Clients begin to ask a member.
+    /// Starts the clients of the member at `url`.
     pub(crate) fn attach(&mut self, url: &str) -> Result<(), String> {
         let is_done = Arc::new(AtomicBool::new(false));
         for _ in 0..self.clients_per_member {
@@ -56,18 +56,18 @@ impl ClientPool {
             self.tasks.push(tokio::spawn(work));
         }
         let earlier = self.stop_flags.insert(url.to_string(), is_done);
-        assert!(earlier.is_none(), "a member has its clients once");
+        assert!(earlier.is_none(), "the member already has clients");
         Ok(())
     }
 
-    /// The clients of a member end after what they have asked.
+    /// Signals a member's clients to stop after their current request.
     pub(crate) fn detach(&mut self, url: &str) {
         if let Some(is_done) = self.stop_flags.remove(url) {
             is_done.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Ends all clients and waits for them.
+    /// Stops all clients and waits for them to finish.
     pub(crate) async fn stop(&mut self) -> Result<(), String> {
         for is_done in std::mem::take(&mut self.stop_flags).into_values() {
             is_done.store(true, Ordering::Relaxed);

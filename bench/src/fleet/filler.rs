@@ -1,18 +1,18 @@
-//! Large values under a key that is not judged: what makes logs long and quotas full.
+//! Writes large values to grow the WAL or exhaust the quota, under a key that the history checker
+//! ignores.
 
 use super::Fleet;
 use crate::recorded::WriteLog;
 use quorate_sim_real::operator as api;
 use quorate_sim_real::retry::until;
 
-/// Bytes of one value; etcd takes a little more at most.
+/// The size of each value, slightly below etcd's request size limit.
 const VALUE_BYTES: usize = 1 << 20;
-/// So many values are written between two compactions: what a store holds stays far below its quota.
+/// Compacting after this many values keeps the store far below its quota.
 const VALUES_PER_COMPACTION: usize = 24;
-/// The key.
 const KEY: &str = "filler";
 
-/// Writes large values until a condition holds, and compacts what they leave behind.
+/// Writes large values until `is_enough` returns `true`, and compacts the store periodically.
 pub(crate) async fn fill_until(
     fleet: &Fleet,
     write_log: &mut WriteLog,
@@ -27,7 +27,7 @@ pub(crate) async fn fill_until(
         }
         let urls = fleet.urls();
         let revision = until("writing a large value", async || {
-            // Any member may do it; the first is not busier than the others.
+            // Spread the writes over all members.
             api::put(&urls[written % urls.len()], KEY, &value).await
         })
         .await?;
@@ -41,26 +41,26 @@ pub(crate) async fn fill_until(
     .await
 }
 
-/// Writes large values and compacts nothing until the quota refuses one.
+/// Writes large values without compacting, until a write is rejected for exceeding the quota.
 pub(crate) async fn fill_quota(fleet: &Fleet) -> Result<(), String> {
     let value = vec![b'f'; VALUE_BYTES];
     let urls = fleet.urls();
     repeat_until("filling the quota", async || {
         match api::put(&urls[0], KEY, &value).await {
             Err(error) if error.ends_with("database space exceeded") => Ok(true),
-            // Whatever else goes wrong: the next one is tried.
+            // Continue after a success or any other error.
             _ => Ok(false),
         }
     })
     .await
 }
 
-/// Repeats something for a limited number of times.
+/// Calls `attempt` until it returns `true`. Fails after a fixed number of attempts.
 async fn repeat_until(
     label: &str,
     mut attempt: impl AsyncFnMut() -> Result<bool, String>,
 ) -> Result<(), String> {
-    /// Values of one mebibyte.
+    /// Each attempt writes 1 MiB, so this allows about 2 GiB.
     const VALUES_MAX: usize = 2000;
     for _ in 0..VALUES_MAX {
         if attempt().await? {

@@ -1,8 +1,9 @@
-//! A cluster whose members come and go while clients use it: real processes, each with an own data directory, in one
-//! network or each in an own namespace.
+//! Manages a cluster of real processes whose membership changes under client load.
 //!
-//! A fleet carries out what an operator does, with all the waiting that belongs to it; [`trial`] puts such steps in a row
-//! and measures them. It never looks into a server, except that it reads the names of log files and counts lines of logs.
+//! Each member has its own data directory and, optionally, its own network namespace. [`Fleet`]
+//! performs operator actions and waits for them to take effect, and [`step_runner`] sequences and
+//! measures those actions. Servers are treated as black boxes, except that the fleet reads WAL file
+//! names and log output.
 
 pub(crate) mod client_pool;
 pub(crate) mod filler;
@@ -22,10 +23,11 @@ use quorate_sim_real::process::Process;
 use quorate_sim_real::retry::until;
 use quorate_sim_real::server::{MemberFlags, Server};
 
-/// For so long after it has sent a snapshot, an etcd keeps all entries in its memory for the member that got it.
+/// After sending a snapshot, etcd retains all Raft log entries in memory for this long, for the
+/// member that received it.
 const ETCD_LOG_RETENTION: Duration = Duration::from_secs(31);
 
-/// One member, from its addition to its removal.
+/// A cluster member and its process.
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) id: u64,
@@ -36,19 +38,19 @@ pub(crate) struct Member {
     process: Process,
     host: Option<Host>,
     is_voter: bool,
-    /// Stopped or cut off on purpose.
+    /// Whether the test has deliberately stopped or partitioned this member.
     is_offline: bool,
 }
 
-/// The cluster.
+/// A cluster of server processes, with the clients that send load to it.
 pub(crate) struct Fleet {
     directory: PathBuf,
     network: Option<Rc<Network>>,
     members: Vec<Member>,
     pub(crate) clients: ClientPool,
-    /// Names are never given twice.
+    /// The number of members created so far. New names derive from it, so they are never reused.
     members_created: usize,
-    /// When a member last got a snapshot, or may have got one.
+    /// The last time that a member received, or may have received, a snapshot.
     snapshot_at: Instant,
 }
 
@@ -64,9 +66,12 @@ impl Fleet {
         }
     }
 
-    /// Starts a new cluster with a voter of each of these servers, and their clients.
+    /// Starts a new cluster with one voter per entry of `servers`, and starts their clients.
     pub(crate) async fn bootstrap(&mut self, servers: &[Server]) -> Result<(), String> {
-        assert!(self.members.is_empty(), "a cluster is founded once");
+        assert!(
+            self.members.is_empty(),
+            "the cluster is already bootstrapped"
+        );
         let size = servers.len();
         for server in servers {
             let member = self.new_member(server)?;
@@ -97,7 +102,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Adds a learner with an empty disk, starts it and promotes it as soon as it is in sync.
+    /// Adds a learner with an empty data directory, starts it, and promotes it once it has caught
+    /// up.
     pub(crate) async fn join(&mut self, server: &Server) -> Result<(), String> {
         let mut member = self.new_member(server)?;
         let (id, listed) = api::add_learner(&self.urls(), &member.peer_url).await?;
@@ -112,25 +118,27 @@ impl Fleet {
         self.mark_voter(index_of)
     }
 
-    /// A member has got a snapshot.
+    /// Records that a member has received a snapshot.
     pub(crate) fn on_snapshot(&mut self) {
         self.snapshot_at = Instant::now();
     }
 
-    /// Waits until every member drops old entries again, which an etcd does not after a snapshot.
+    /// Waits until etcd members resume Raft log compaction, which they suspend after sending a
+    /// snapshot.
     pub(crate) async fn wait_for_log_retention_to_end(&self) {
         if self.members.iter().any(Member::is_etcd) {
             tokio::time::sleep_until(self.snapshot_at + ETCD_LOG_RETENTION).await;
         }
     }
 
-    /// Removes a member and waits until it has stopped by itself, if it runs.
+    /// Removes a member from the cluster, waits for its process to exit on its own, and deletes its
+    /// data.
     pub(crate) async fn remove(&mut self, name: &str) -> Result<(), String> {
         let index_of = self.index_of(name);
         let mut member = self.members.remove(index_of);
         self.clients.detach(&member.client_url);
         self.publish_urls();
-        // The last member cannot remove itself: one must be left.
+        // The request goes to the remaining members, so at least one must be left.
         api::remove(&self.urls(), member.id).await?;
         if member.process.id().is_some() {
             until("waiting for a removed member to exit", async || {
@@ -143,7 +151,7 @@ impl Fleet {
         wipe(&member.data)
     }
 
-    /// SIGTERM, and waits until the process is gone.
+    /// Sends SIGTERM to a member and waits for it to exit.
     pub(crate) async fn stop(&mut self, name: &str) -> Result<(), String> {
         let index_of = self.index_of(name);
         self.set_offline(index_of, true);
@@ -167,7 +175,7 @@ impl Fleet {
         wipe(&member.data)
     }
 
-    /// Has a member that was stopped run another program with these arguments from its next start on.
+    /// Sets the binary and arguments that a stopped member uses from its next start.
     pub(crate) fn replace_binary(&mut self, name: &str, server: &Server, arguments: Vec<String>) {
         let index_of = self.index_of(name);
         let member = &mut self.members[index_of];
@@ -176,7 +184,7 @@ impl Fleet {
         member.server = server.clone();
     }
 
-    /// Starts a member that was stopped, and waits until it serves.
+    /// Restarts a stopped member and waits until it serves reads.
     pub(crate) async fn start(&mut self, name: &str) -> Result<(), String> {
         let index_of = self.index_of(name);
         self.members[index_of].process.start()?;
@@ -185,16 +193,16 @@ impl Fleet {
         Ok(())
     }
 
-    /// Marks a member as one that is not asked for now, or as one that is back.
+    /// Marks a member as offline or online. Offline members are excluded from [`Fleet::urls`].
     pub(crate) fn set_offline(&mut self, index_of: usize, is_offline: bool) {
         self.members[index_of].is_offline = is_offline;
         self.publish_urls();
     }
 
-    /// Where a member stands among the others.
+    /// Returns the index of the named member. Panics if there is no such member.
     pub(crate) fn index_of(&self, name: &str) -> usize {
         let found = self.members.iter().position(|member| member.name == name);
-        found.expect("a member is named while it is there")
+        found.expect("the named member is in the fleet")
     }
 
     pub(crate) fn members(&self) -> &[Member] {
@@ -210,7 +218,7 @@ impl Fleet {
         names.collect()
     }
 
-    /// The client URLs of the voters that are not away.
+    /// Returns the client URLs of the online voters.
     pub(crate) fn urls(&self) -> Vec<String> {
         let online = self
             .members
@@ -219,7 +227,7 @@ impl Fleet {
         online.map(|member| member.client_url.clone()).collect()
     }
 
-    /// The name of the member that leads those that are not away.
+    /// Returns the name of the leader according to the online voters.
     pub(crate) async fn leader(&self) -> Result<String, String> {
         let id = api::leader(&self.urls()).await?;
         let found = self.members.iter().find(|member| member.id == id);
@@ -229,12 +237,12 @@ impl Fleet {
             .clone())
     }
 
-    /// Hands the leadership to a member.
+    /// Transfers leadership to the named member.
     pub(crate) async fn transfer_leadership(&self, name: &str) -> Result<(), String> {
         api::move_leader(&self.urls(), self.member(name).id).await
     }
 
-    /// The name of a member that does not lead.
+    /// Returns the name of the newest member that is not the leader.
     pub(crate) async fn follower(&self) -> Result<String, String> {
         let leader = self.leader().await?;
         let found = self
@@ -245,7 +253,7 @@ impl Fleet {
         Ok(found.ok_or("there is no follower")?.name.clone())
     }
 
-    /// Waits until every voter that is not away serves linearizable reads; none may have ended by itself.
+    /// Waits until every online voter serves linearizable reads. Fails if any of them has exited.
     pub(crate) async fn wait_until_all_ready(&mut self) -> Result<(), String> {
         for index_of in 0..self.members.len() {
             if self.members[index_of].is_online_voter() {
@@ -273,7 +281,7 @@ impl Fleet {
             .map_err(|error| format!("{error}\n{}", member.process.last_lines()))
     }
 
-    /// A member that has ended by itself.
+    /// Returns an error with the member's last log lines if any member has exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         for member in &mut self.members {
             if member.process.exit_status().is_some() {
@@ -284,7 +292,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// The place of a member that has ended by itself, and why, by its last words.
+    /// Returns the index, exit status and last output of a member that has exited unexpectedly, if
+    /// any.
     pub(crate) fn exited_member(&mut self) -> Option<(usize, String)> {
         let mut members = self.members.iter_mut().enumerate();
         members.find_map(|(index_of, member)| {
@@ -296,7 +305,7 @@ impl Fleet {
         })
     }
 
-    /// A member becomes a voter that clients ask.
+    /// Marks a member as a voter and starts its clients.
     fn mark_voter(&mut self, index_of: usize) -> Result<(), String> {
         self.members[index_of].is_voter = true;
         self.publish_urls();
@@ -304,10 +313,14 @@ impl Fleet {
     }
 
     fn publish_urls(&self) {
-        *self.clients.online_urls.lock().expect("no panic") = self.urls();
+        *self
+            .clients
+            .online_urls
+            .lock()
+            .expect("the lock is not poisoned") = self.urls();
     }
 
-    /// The name of the member that joins next.
+    /// Returns the name that the next new member will get.
     pub(crate) fn next_name(&self) -> String {
         format!("m{}", self.members_created + 1)
     }
@@ -356,12 +369,13 @@ impl Member {
         self.host.as_ref()
     }
 
-    /// How often a member has received a snapshot, by its own log.
+    /// Returns the number of snapshots that this member has received, according to its log output.
     pub(crate) fn snapshots_received(&self) -> usize {
         self.count_in_log("received and saved database snapshot")
     }
 
-    /// Whether a member has no connection to another one, by the last word about it in its own log.
+    /// Whether this member has no connection to the peer with ID `other`, according to its latest
+    /// log line about that peer.
     pub(crate) fn is_disconnected_from(&self, other: u64) -> bool {
         let log = std::fs::read_to_string(self.process.log()).unwrap_or_default();
         let id = format!("\"peer-id\":\"{other:x}\"");
@@ -378,7 +392,8 @@ impl Member {
         String::from_utf8_lossy(&log).matches(text).count()
     }
 
-    /// The first index that its log files may still hold; etcd and Quorate name the files alike.
+    /// Returns the first Raft index that this member's WAL may still hold. etcd and Quorate use the
+    /// same WAL file names.
     pub(crate) fn first_wal_index(&self) -> Result<u64, String> {
         let directory = self.data.join("member/wal");
         let names = std::fs::read_dir(&directory)
@@ -406,7 +421,7 @@ impl Member {
     }
 }
 
-/// Removes a data directory, if it is there.
+/// Removes a data directory if it exists.
 fn wipe(data: &Path) -> Result<(), String> {
     match std::fs::remove_dir_all(data) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -416,7 +431,7 @@ fn wipe(data: &Path) -> Result<(), String> {
     }
 }
 
-/// The lowest index in names such as `0000000000000003-000000000000a1b2.wal`.
+/// Returns the lowest Raft index in WAL file names such as `0000000000000003-000000000000a1b2.wal`.
 fn first_index(names: impl Iterator<Item = String>) -> Option<u64> {
     let indexes = names.filter_map(|name| {
         let (_, index) = name.strip_suffix(".wal")?.split_once('-')?;

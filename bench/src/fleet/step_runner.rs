@@ -1,4 +1,5 @@
-//! Steps in a row, under load: each is timed, ends with all members alike, and says how long no client could write.
+//! Runs a sequence of operator steps on a cluster under load. After each step, it checks that the
+//! members agree, and reports the step's duration and write downtime.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use quorate_sim_real::operator as api;
 use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
-/// The load of a trial, and where its traces go.
+/// Options for the client workload and the output files.
 #[derive(Args, Clone)]
 pub(crate) struct LoadOptions {
     /// Directory for the members' data. It must not exist yet. Defaults to a temporary directory.
@@ -37,16 +38,16 @@ pub(crate) struct LoadOptions {
     history: Option<PathBuf>,
 }
 
-/// What one step took.
+/// The measurements of one step.
 #[derive(Clone, Debug)]
 pub(crate) struct StepResult {
     pub(crate) step: String,
     pub(crate) duration: Duration,
-    /// The longest time in which no client's value was written.
+    /// The longest interval in which no client's put succeeded.
     pub(crate) write_downtime: Duration,
 }
 
-/// A cluster that goes through steps.
+/// A cluster under load, and the results of the steps that it has run.
 pub(crate) struct StepRunner {
     pub(crate) fleet: Fleet,
     pub(crate) write_log: WriteLog,
@@ -57,7 +58,7 @@ pub(crate) struct StepRunner {
 }
 
 impl StepRunner {
-    /// Founds a cluster of some members, and load on it.
+    /// Bootstraps a cluster of `size` members and starts the client workload.
     pub(crate) async fn start(
         load: &LoadOptions,
         server: &Server,
@@ -97,7 +98,8 @@ impl StepRunner {
         Ok(runner)
     }
 
-    /// One step. Afterwards all members serve and agree, and clients write.
+    /// Runs `work` as one step, then waits until all members serve reads, their hashes agree, and
+    /// client writes succeed.
     pub(crate) async fn step(
         &mut self,
         name: &str,
@@ -115,7 +117,10 @@ impl StepRunner {
         let row = StepResult {
             step: name.to_string(),
             duration: started.elapsed(),
-            write_downtime: downtime.lock().expect("no panic").take_longest(now),
+            write_downtime: downtime
+                .lock()
+                .expect("the lock is not poisoned")
+                .take_longest(now),
         };
         println!(
             "  {:<44} {:>7.1} s {:>12.0} ms   {:08x}",
@@ -128,21 +133,27 @@ impl StepRunner {
         Ok(())
     }
 
-    /// Waits until values are written, and does not count what was before in any step.
+    /// Waits for a client write to succeed, then discards the downtime measured so far, so that no
+    /// step is charged for it.
     pub(crate) async fn reset_downtime(&mut self) -> Result<(), String> {
         self.wait_for_client_write().await?;
         let downtime = &self.fleet.clients.recorder.downtime;
         downtime
             .lock()
-            .expect("no panic")
+            .expect("the lock is not poisoned")
             .take_longest(Instant::now());
         Ok(())
     }
 
-    /// Waits until a client has a value written: a pause that is under way has ended.
+    /// Waits for the next successful client write, which ends any ongoing downtime.
     async fn wait_for_client_write(&self) -> Result<(), String> {
         let downtime = &self.fleet.clients.recorder.downtime;
-        let write_count = || downtime.lock().expect("no panic").write_count();
+        let write_count = || {
+            downtime
+                .lock()
+                .expect("the lock is not poisoned")
+                .write_count()
+        };
         let before = write_count();
         until("waiting for a client write to succeed", async || {
             if write_count() == before {
@@ -162,7 +173,8 @@ impl StepRunner {
         check_hashes_agree(&urls, revision).await
     }
 
-    /// Ends the load and has everything judged. `true` if it holds.
+    /// Stops the workload and checks the recorded history. Returns `true` if there was no
+    /// violation.
     pub(crate) async fn finish(mut self) -> Result<bool, String> {
         self.fleet.clients.stop().await?;
         let urls = self.fleet.urls();
@@ -201,7 +213,7 @@ impl StepRunner {
     }
 }
 
-/// Two clusters' rows side by side, the second being the measure.
+/// Formats a table that compares the write downtime of two runs, with `theirs` as the baseline.
 pub(crate) fn table(ours: &[StepResult], theirs: &[StepResult], names: [&str; 2]) -> String {
     let mut text = format!(
         "  {:<44} {:>14} {:>14} {:>7}\n",

@@ -1,8 +1,9 @@
-//! The attackers' process: one attack, on a core that the server has no part in.
+//! Runs one attack in a child process, pinned to a core that the server does not use.
 //!
-//! It is this program again, as a hidden sub-command. It prints a line when it is on its core, and begins when its input
-//! ends: to start a process takes the server's core for milliseconds, which is no part of an attack. What it came to is the
-//! last line: how many connections were made, and how many of them the server closed.
+//! The child is this binary, invoked with the hidden `hostile-attack` subcommand. It prints an
+//! empty line once it is pinned, and starts attacking when its stdin closes. This keeps process
+//! startup, which uses the server's core for milliseconds, out of the measurement. Its last line
+//! holds the number of connections opened and the number that the server closed.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -15,7 +16,7 @@ use tokio::process::{Child, Command};
 use super::attacks::{self, Attack, ConnectionCounts};
 use crate::scheduling::pin_to_core;
 
-/// Which attack on which server.
+/// Options of the hidden `hostile-attack` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Full name of the attack.
@@ -30,7 +31,7 @@ pub(crate) struct Options {
     core: usize,
 }
 
-/// Attacks, and prints what came of it.
+/// Waits for the start signal, runs the attack, and prints the connection counts.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     pin_to_core(options.core)?;
     let attack = attacks::all()
@@ -46,7 +47,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// A process that is ready to attack.
+/// A child process that is waiting for the signal to start its attack.
 pub(super) struct AttackerProcess {
     attack: Attack,
     process: Child,
@@ -70,12 +71,12 @@ impl AttackerProcess {
             .kill_on_drop(true)
             .spawn()
             .map_err(fail)?;
-        let stdout = process.stdout.as_mut().expect("it is piped");
+        let stdout = process.stdout.as_mut().expect("stdout is piped");
         stdout.read_u8().await.map_err(fail)?;
         Ok(Self { attack, process })
     }
 
-    /// Lets it begin, and waits for its end.
+    /// Starts the attack by closing the child's stdin, and waits for the result.
     pub(super) async fn launch(mut self) -> Result<ConnectionCounts, String> {
         drop(self.process.stdin.take());
         let output = self.process.wait_with_output().await.map_err(fail)?;

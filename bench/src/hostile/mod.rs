@@ -1,16 +1,16 @@
-//! Hostile clients against one member that others use at the same time.
+//! Abuse test: starts a member, sends it hostile traffic, and measures the latency of well-behaved
+//! clients.
 //!
 //! ```text
-//!   core A: the server under attack, well-behaved clients  ──►  how long their calls take
-//!   core B: the attackers, a process of their own          ──►  (nothing) │ attack 1 │ (nothing) │ attack 1 │ …
+//!   core A: the server and the well-behaved clients  ──►  measured latency
+//!   core B: the attacker process                     ──►  idle │ attack │ idle │ attack │ …
 //! ```
 //!
-//! The well-behaved clients come in plain text. Attacks on TLS go to a port of their own of the same member.
+//! Well-behaved clients use plaintext. TLS attacks go to a separate port of the same member.
 //!
-//! What the attackers' own work takes of the machine is thereby not taken from the server: the figures show what the
-//! server spends on them. At rest the attackers wait, and their core is idle. A second server suffers the same in
-//! turns with the first, and its figures are the measure. What fails is a member that dies, or that does not serve any
-//! more when an attack is over.
+//! The attacker has its own core, so the results show only the work that it causes in the server.
+//! An optional baseline server gets the same attacks in alternating rounds. The test fails if a
+//! member exits, or does not serve requests after an attack.
 
 pub(crate) mod attacker;
 mod attacks;
@@ -34,7 +34,7 @@ use row::{Round, Row, Summary};
 use tempfile::TempDir;
 use victims::Victims;
 
-/// What is attacked, and for how long.
+/// Options of the `hostile` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Server binary to start and attack. It must accept etcd's flags.
@@ -67,24 +67,24 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// Between two looks at the member's memory.
+/// The interval between samples of the server's memory use.
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A server under attack, and its ordinary clients.
+/// A server under attack, and its well-behaved clients.
 struct Target {
     name: String,
     cluster: Cluster,
     address: SocketAddr,
-    /// Where the same member speaks TLS.
+    /// The address of the member's TLS listener.
     tls_address: SocketAddr,
     victims: Victims,
-    /// What each attack did, as far as they were.
+    /// The results of the attacks so far.
     rows: Vec<Row>,
 }
 
-/// Attacks; `true` if the servers survive all of it.
+/// Runs the selected attacks. Returns `true` if the servers survive all of them.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    // The servers are started from here, and stay on this core, too.
+    // The server processes inherit this CPU affinity.
     pin_to_core(options.server_core)?;
     let directory = TempDir::new().map_err(|error| error.to_string())?;
     let mut targets = Vec::new();
@@ -113,7 +113,8 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// All rounds of one attack, on the servers in turns. Gives their lines.
+/// Runs all rounds of one attack, alternating between the servers. Returns one table line per
+/// server.
 async fn run_attack(
     options: &Options,
     targets: &mut [Target],
@@ -122,7 +123,8 @@ async fn run_attack(
     let mut rounds: Vec<_> = targets.iter().map(|_| Vec::new()).collect();
     for _ in 0..options.rounds {
         for (number, rounds) in rounds.iter_mut().enumerate() {
-            // What a server still does about the last attack would be taken from the other one.
+            // Pause the other server, so that its leftover work from the last attack takes no CPU
+            // time from this one.
             for (other, target) in targets.iter_mut().enumerate() {
                 target.cluster.pause(0, other != number);
             }
@@ -178,7 +180,7 @@ impl Target {
             .map_err(|error| format!("{}: {error}", attack.name))
     }
 
-    /// One attack, and the time before it.
+    /// Measures one quiet period followed by one attack.
     async fn run_round(&mut self, options: &Options, attack: Attack) -> Result<Round, String> {
         let process = self.cluster.process_id(0);
         let process = process.ok_or("the server was not started")?;

@@ -1,23 +1,24 @@
-//! What attacks did to a server, and how it is printed.
+//! Aggregates and formats the results of attacks.
 
 use std::fmt;
 
 use super::attacks::ConnectionCounts;
 use super::victims::Latencies;
 
-/// The calls of well-behaved clients may take so many times as long during an attack.
+/// The summary counts attacks that raise the well-behaved clients' p99 latency by more than this
+/// factor.
 const SLOWDOWN_MAX: f64 = 2.0;
 
-/// One attack, once.
+/// The results of one round of an attack.
 pub(super) struct Round {
     pub(super) counts: ConnectionCounts,
     pub(super) baseline: Latencies,
     pub(super) attacked: Latencies,
-    /// Before, at most, and a moment after the attack, in bytes.
+    /// The server's memory in bytes: before the attack, at its peak, and just after the attack.
     pub(super) memory: [u64; 3],
 }
 
-/// All rounds of one attack: medians, and the most memory.
+/// The results of all rounds of one attack: median p99 latencies, total counts, and maximum memory.
 pub(super) struct Row {
     attack: &'static str,
     counts: ConnectionCounts,
@@ -49,7 +50,7 @@ impl Row {
         }
     }
 
-    /// How many times as long calls take.
+    /// Returns the ratio of p99 latency under attack to p99 latency without it.
     fn slowdown(&self) -> f64 {
         self.attacked_ms / self.baseline_ms
     }
@@ -73,7 +74,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// All attacks on one server.
+/// The summary of all attacks on one server.
 pub(super) struct Summary {
     server: String,
     attacks: usize,
@@ -108,7 +109,7 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Zero of nothing.
+/// Returns the median, or 0 if there are no values.
 fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<_> = values.collect();
     values.sort_by(f64::total_cmp);

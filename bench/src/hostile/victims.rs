@@ -1,4 +1,5 @@
-//! The well-behaved clients: they write and read, now and then or all the time, and note how long it takes.
+//! Well-behaved clients that alternate puts and gets, either paced or in a closed loop, and record
+//! their latency.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -11,17 +12,17 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::MEMORY_SAMPLE_INTERVAL;
 
-/// How many there are.
+/// The number of well-behaved clients.
 const CLIENTS: usize = 4;
-/// Between the beginnings of two calls of one of them, if it calls now and then.
+/// The interval between the requests of a paced client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
-/// What is there to be read: so many values of so many bytes.
+/// The data to preload, as (number of values, bytes per value).
 const PRELOAD: (usize, usize) = (80, 100_000);
 
-/// No call takes longer: it is given up before.
+/// The histogram's upper bound. Requests time out well before it.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-/// How long calls took.
+/// The latencies and counts of the well-behaved clients' requests.
 pub(super) struct Latencies {
     histogram: Histogram<u64>,
     pub(super) calls: u64,
@@ -31,7 +32,7 @@ pub(super) struct Latencies {
 impl Latencies {
     fn new() -> Self {
         let histogram = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3);
-        let histogram = histogram.expect("three digits are possible");
+        let histogram = histogram.expect("the histogram bounds are valid");
         Self {
             histogram,
             calls: 0,
@@ -46,7 +47,8 @@ impl Latencies {
 
 pub(super) struct Victims {
     clients: Vec<Client>,
-    /// Calls that each client has under way all the time; with none it calls now and then.
+    /// The number of requests that each client keeps in flight. With 0, each client sends one
+    /// request per [`REQUEST_INTERVAL`].
     in_flight: usize,
 }
 
@@ -66,7 +68,7 @@ impl Victims {
         })
     }
 
-    /// One linearizable read on each connection.
+    /// Sends one linearizable read on each client's connection.
     pub(super) async fn probe(&self) -> Result<(), String> {
         for client in &self.clients {
             let range = pb::RangeRequest {
@@ -79,7 +81,7 @@ impl Victims {
         Ok(())
     }
 
-    /// Writes something that is worth an attacker's reading.
+    /// Preloads large values, so that the attackers' range reads are expensive.
     pub(super) async fn fill(&self) -> Result<(), String> {
         let (count, bytes) = PRELOAD;
         for number in 0..count {
@@ -90,7 +92,8 @@ impl Victims {
         Ok(())
     }
 
-    /// Calls for some time, and looks at something now and then.
+    /// Sends requests for `time` and returns their latencies. Calls `sample` periodically during
+    /// that time.
     pub(super) async fn measure(&self, time: Duration, mut sample: impl FnMut()) -> Latencies {
         let latencies = RefCell::new(Latencies::new());
         let end = Instant::now() + time;

@@ -1,11 +1,11 @@
-//! HTTP/2 by hand: frames that no well-behaved library would send.
+//! Builds raw HTTP/2 frames, including frames that a conforming library would not send.
 
 use std::io;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-/// Types of frames (RFC 9113, section 6).
+/// Frame types (RFC 9113, section 6).
 pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 pub(super) const RST_STREAM: u8 = 3;
@@ -13,21 +13,21 @@ pub(super) const SETTINGS: u8 = 4;
 pub(super) const PING: u8 = 6;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
-/// A type that no standard defines.
+/// A frame type that no standard defines.
 pub(super) const UNKNOWN: u8 = 0xfa;
 
-/// Flags of frames.
+/// Frame flags.
 pub(super) const END_STREAM: u8 = 1;
 pub(super) const END_HEADERS: u8 = 4;
 
-/// A frame. Its length says what `payload` has.
+/// Encodes a frame whose length field matches `payload`.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = frame_header(payload.len() as u32, kind, flags, stream);
     bytes.extend_from_slice(payload);
     bytes
 }
 
-/// The nine bytes before a payload of this length.
+/// Encodes the nine-byte frame header for a payload of `length` bytes.
 pub(super) fn frame_header(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
     let mut bytes = length.to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);
@@ -35,7 +35,7 @@ pub(super) fn frame_header(length: u32, kind: u8, flags: u8, stream: u32) -> Vec
     bytes
 }
 
-/// One header, written out, not indexed (RFC 7541, section 6.2.2).
+/// Encodes an HPACK literal header field without indexing (RFC 7541, section 6.2.2).
 pub(super) fn header(name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0];
     for part in [name.as_bytes(), value] {
@@ -45,7 +45,7 @@ pub(super) fn header(name: &str, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A number with a prefix of seven bits (RFC 7541, section 5.1).
+/// Appends an HPACK integer with a 7-bit prefix (RFC 7541, section 5.1).
 pub(super) fn integer(bytes: &mut Vec<u8>, number: usize) {
     let Some(mut rest) = number.checked_sub(127) else {
         bytes.push(number as u8);
@@ -59,7 +59,7 @@ pub(super) fn integer(bytes: &mut Vec<u8>, number: usize) {
     bytes.push(rest as u8);
 }
 
-/// The headers of a call.
+/// Encodes the header block of a gRPC call to `path`.
 pub(super) fn request_headers(path: &str) -> Vec<u8> {
     [
         header(":method", b"POST"),
@@ -72,7 +72,7 @@ pub(super) fn request_headers(path: &str) -> Vec<u8> {
     .concat()
 }
 
-/// A message of a call: not compressed, its length, and itself.
+/// Adds the gRPC length prefix to an uncompressed message.
 pub(super) fn grpc_message(bytes: &[u8]) -> Vec<u8> {
     let mut framed = vec![0];
     framed.extend((bytes.len() as u32).to_be_bytes());
@@ -80,7 +80,8 @@ pub(super) fn grpc_message(bytes: &[u8]) -> Vec<u8> {
     framed
 }
 
-/// A whole call with one message, ended. Messages are cut into frames of the smallest limit that every server has.
+/// Encodes all frames of a unary gRPC call. The message is split into 16 KiB frames, which every
+/// server must accept.
 pub(super) fn unary_call(stream: u32, path: &str, bytes: &[u8]) -> Vec<u8> {
     let mut frames = frame(HEADERS, END_HEADERS, stream, &request_headers(path));
     let framed = grpc_message(bytes);
@@ -96,7 +97,7 @@ pub(super) fn unary_call(stream: u32, path: &str, bytes: &[u8]) -> Vec<u8> {
     frames
 }
 
-/// Begins a connection, with these settings (identifier, value).
+/// Sends the connection preface and a SETTINGS frame with these (identifier, value) pairs.
 pub(super) async fn send_preface(
     stream: &mut TcpStream,
     settings: &[(u16, u32)],
@@ -111,7 +112,7 @@ pub(super) async fn send_preface(
     stream.write_all(&bytes).await
 }
 
-/// A field of a protobuf message that holds bytes.
+/// Encodes a length-delimited protobuf field.
 pub(super) fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
     let mut field = vec![(number << 3 | 2) as u8];
     let mut rest = bytes.len();

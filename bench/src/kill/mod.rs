@@ -1,4 +1,5 @@
-//! The kill test: a cluster of real processes under load, killed and paused at random, judged by what clients saw.
+//! Crash test: randomly kills and pauses the members of a real cluster under load, then checks the
+//! client history for linearizability.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::recorded::{self, ClientConfig, HistoryRecorder};
 use quorate_sim_real::retry::until_with_attempt_timeout;
 
-/// What to kill, and how often.
+/// Options of the `kill` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Server binary to test. It must accept etcd's flags.
@@ -45,7 +46,7 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// Runs the test; `true` if everything holds.
+/// Runs the test. Returns `true` if there was no violation.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let temporary = std::env::temp_dir().join(format!(
         "quorate-kill-{}-{}",
@@ -107,7 +108,7 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     }
 }
 
-/// Carries out the faults, one after the other, with some healthy time between them.
+/// Injects the faults one at a time, and lets the cluster recover after each.
 async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), String> {
     let mut random = SmallRng::seed_from_u64(options.seed);
     let mut longest = Duration::ZERO;
@@ -153,7 +154,7 @@ async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), S
     Ok(())
 }
 
-/// Waits until every member answers a linearizable read.
+/// Waits until every member serves a linearizable read.
 async fn wait_until_ready(urls: &[String]) -> Result<(), String> {
     for url in urls {
         let mut client = recorded::connect(url)?;
@@ -174,7 +175,7 @@ async fn wait_until_ready(urls: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// The number of the member that leads.
+/// Returns the index of the current leader, if it can be determined.
 async fn leader(urls: &[String]) -> Option<usize> {
     for (number, url) in urls.iter().enumerate() {
         let mut client = MaintenanceClient::connect(url.clone()).await.ok()?;

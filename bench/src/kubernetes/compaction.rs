@@ -1,4 +1,4 @@
-//! History that is forgotten while objects are written as fast as the server takes them.
+//! Workload that compacts the store while objects are written at maximum throughput.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -13,9 +13,10 @@ use super::{Benchmark, OBJECTS, Scale, pod_10kb};
 
 const OBJECTS_COUNT: usize = 1_000;
 const WRITERS: usize = 16;
-/// Versions between two compactions: what a thousand updates a second leave in ten seconds.
+/// The number of writes before each compaction, equal to ten seconds at 1,000 updates per second.
 const WRITES_PER_COMPACTION: usize = 10_000;
-/// The time after a compaction has begun that is held against the time before, unless it takes longer.
+/// The minimum length of the measurement window that starts with a compaction. A longer compaction
+/// extends the window.
 const MIN_WINDOW: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -58,7 +59,8 @@ impl Benchmark for Compaction {
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         let (sent, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
         let mut value = |number: usize, version: u64| {
-            // An update changes little, and making it anew would take more than sending it.
+            // Patch a prebuilt value, because generating a pod costs more than sending it. Real
+            // updates also change only a few bytes.
             let mut value = self.values[number].clone();
             value[5_000..5_008].copy_from_slice(&version.to_be_bytes());
             value
@@ -76,7 +78,12 @@ impl Benchmark for Compaction {
                     sent.store(count, Ordering::Relaxed);
                     !is_done.load(Ordering::Relaxed)
                 });
-            Ok::<_, String>((writes?, compacting.join().expect("no panic")?))
+            Ok::<_, String>((
+                writes?,
+                compacting
+                    .join()
+                    .expect("the compaction thread does not panic")?,
+            ))
         })?;
         let [started, ended] = compacted;
         let first = writes.first().map_or(started, |write| write.due);
@@ -94,8 +101,8 @@ impl Benchmark for Compaction {
     }
 }
 
-/// Waits until enough was written and forgets all history; returns when that began, and when it had ended or the window was
-/// over.
+/// Waits for enough writes, then compacts all history. Returns the start and end of the measurement
+/// window.
 fn compact_after_writes(server: &Server, sent: &AtomicUsize) -> Result<[Instant; 2], String> {
     let since = Instant::now();
     while sent.load(Ordering::Relaxed) < WRITES_PER_COMPACTION {
@@ -107,7 +114,8 @@ fn compact_after_writes(server: &Server, sent: &AtomicUsize) -> Result<[Instant;
         std::thread::sleep(Duration::from_millis(5));
     }
     let mut connection = server.connect()?;
-    // Unlike kube-apiserver's, the call waits until the space is free: the end is what is to be known.
+    // Unlike kube-apiserver, request a physical compaction, so that the call returns only when the
+    // compaction has finished.
     let compact = pb::CompactionRequest {
         revision: server.revision()?,
         physical: true,
@@ -118,7 +126,7 @@ fn compact_after_writes(server: &Server, sent: &AtomicUsize) -> Result<[Instant;
     Ok([started, Instant::now()])
 }
 
-/// Writes a second that were answered in this time.
+/// Returns the writes per second that completed between `from` and `to`.
 fn throughput(writes: &[Write], from: Instant, to: Instant) -> f64 {
     let completed = writes
         .iter()

@@ -1,4 +1,4 @@
-//! Pods that change while every API server watches every type of resource.
+//! Watch fan-out workload: updates pods while every API server watches every resource type.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use super::writer::{Pace, Writer};
 use super::{Benchmark, OBJECTS, PODS, Scale};
 use crate::quantile::quantile_ms;
 
-/// Pods of 15 KB, updated in turn.
+/// The number of 15 KB pods, which are updated round-robin.
 const POD_COUNT: u64 = 2_000;
 const UPDATES_PER_SECOND: u32 = 200;
 const API_SERVERS: usize = 3;
-/// Types of resources, of which pods are one.
+/// The number of watched resource types, including pods.
 const RESOURCE_TYPES: usize = 60;
 
 pub(super) struct FanOut {
@@ -61,7 +61,7 @@ impl Benchmark for FanOut {
             last.set_from(&writes);
             let arrivals = threads
                 .into_iter()
-                .map(|thread| thread.join().expect("no panic"));
+                .map(|thread| thread.join().expect("watcher threads do not panic"));
             let arrivals = arrivals.collect::<Result<Vec<_>, _>>()?;
             Ok::<_, String>((writes?, arrivals))
         })?;

@@ -1,4 +1,4 @@
-//! Nodes that say that they are alive: each renews an object of its own every ten seconds.
+//! Node heartbeat workload: each Kubernetes node updates its own Lease object every ten seconds.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,13 @@ use super::writer::{Pace, Writer};
 use super::{Benchmark, NODE_LEASES, OBJECTS, Scale};
 use crate::quantile::quantile_ms;
 
-/// Nodes, and how many of them write in a second.
+/// The cluster sizes to measure, as (nodes, writes per second).
 const NODES: [(usize, u32); 2] = [(5_000, 500), (15_000, 1_500)];
-/// API servers that watch the objects. Their other watches see nothing.
+/// The number of API servers. Each watches the Lease objects, and its other watches receive no
+/// events.
 const API_SERVERS: usize = 3;
 const OTHER_PREFIXES: [&str; 3] = ["/registry/nodes/", "/registry/pods/", "/registry/services/"];
-/// All watches together.
+/// The total number of watches across all API servers.
 const WATCHES: usize = 11;
 
 pub(super) struct Heartbeats {
@@ -82,7 +83,7 @@ impl Benchmark for Heartbeats {
                 cores = (server.cpu_seconds() - cpu) / started.elapsed().as_secs_f64();
                 last.set_from(&writes);
                 for thread in threads {
-                    thread.join().expect("no panic")?;
+                    thread.join().expect("watcher threads do not panic")?;
                 }
                 writes
             })?;
@@ -96,7 +97,7 @@ impl Benchmark for Heartbeats {
     }
 }
 
-/// The object of a node, as it is after so many updates.
+/// Returns a node's Lease object after `version` updates.
 pub(super) fn heartbeat(node: usize, version: u64) -> Vec<u8> {
     OBJECTS.heartbeat(node as u64, version).1
 }

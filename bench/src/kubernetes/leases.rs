@@ -1,4 +1,5 @@
-//! Events of a cluster that were all made together, and end together, while nodes go on saying that they are alive.
+//! Mass lease expiry workload: many Kubernetes Event objects expire together while nodes send
+//! heartbeats.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,17 +20,18 @@ use crate::http2::{Connection, EventKind};
 
 const NODES: u64 = 5_000;
 const HEARTBEATS_PER_SECOND: u32 = 500;
-/// Events, each with a lease of its own.
+/// The number of Event objects per round. Each has its own lease.
 const EVENT_COUNT: usize = 10_000;
-/// Long enough for making them all, also in a cluster on a busy machine.
+/// The lease TTL. It is long enough to create all Event objects, even in a cluster on a busy
+/// machine.
 const TTL_SECONDS: i64 = 10;
-/// How long it may take until all have ended.
+/// The timeout for all leases to expire.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 const IN_FLIGHT: usize = 64;
 
 pub(super) struct Leases {
     nodes: Writer,
-    /// Events that were made so far: none is made twice.
+    /// The number of Event objects created so far, which keeps keys unique across rounds.
     events_created: u64,
 }
 
@@ -76,7 +78,9 @@ impl Benchmark for Leases {
                 &mut heartbeat,
                 &mut |_| !is_done.load(Ordering::Relaxed),
             )?;
-            let [started, ended] = watching.join().expect("no panic")?;
+            let [started, ended] = watching
+                .join()
+                .expect("the watcher thread does not panic")?;
             let during = writes
                 .iter()
                 .filter(|write| write.acked >= started && write.due <= ended);
@@ -89,7 +93,7 @@ impl Benchmark for Leases {
     }
 }
 
-/// Grants the leases, then makes an event with each.
+/// Grants the leases, then creates one Event object per lease, numbered from `first`.
 fn create_events(server: &Server, first: u64) -> Result<(), String> {
     let mut connection = server.connect()?;
     let grant = pb::LeaseGrantRequest {
@@ -108,7 +112,8 @@ fn create_events(server: &Server, first: u64) -> Result<(), String> {
     }
 }
 
-/// Makes as many calls as there are events; some are under way at a time.
+/// Sends one request per Event object, with at most [`IN_FLIGHT`] outstanding. Returns the
+/// responses in arrival order.
 fn call_each<Request: Message, Response: Message + Default>(
     connection: &mut Connection,
     path: &str,
@@ -140,7 +145,8 @@ fn call_each<Request: Message, Response: Message + Default>(
     Ok(responses)
 }
 
-/// Waits until all events that were made after a revision are gone; returns when the first and the last one went.
+/// Waits until all Event objects created after `revision` are deleted. Returns the times of the
+/// first and last deletion.
 fn wait_for_expiry(server: &Server, revision: i64) -> Result<[Instant; 2], String> {
     let mut watcher = Watcher::new(server, &[EVENTS.to_owned()], revision)?;
     let started = Instant::now();

@@ -1,4 +1,5 @@
-//! API servers that start: each fills its cache with all objects of a type, in one stream or page by page.
+//! API server startup workload: each API server fills its cache by listing all pods, with
+//! `RangeStream` or with pagination.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +14,10 @@ use super::{Benchmark, OBJECTS, PODS, Scale, pod_10kb};
 use crate::http2::EventKind;
 
 const POD_COUNT: usize = 30_000;
-/// They start at once.
+/// The number of API servers that list concurrently.
 const API_SERVERS: usize = 3;
 
-/// How a list is asked for.
+/// The method used to list the objects.
 #[derive(Clone, Copy)]
 enum ListMode {
     Stream,
@@ -59,7 +60,7 @@ impl Benchmark for Lists {
                 let threads: Vec<_> = threads.collect();
                 let times = threads
                     .into_iter()
-                    .map(|thread| thread.join().expect("no panic"));
+                    .map(|thread| thread.join().expect("client threads do not panic"));
                 let times = times.collect::<Result<Vec<_>, _>>()?;
                 Ok::<_, String>(times.into_iter().max().unwrap_or_default())
             })?;
@@ -87,7 +88,7 @@ const fn memory(label: &'static str) -> Metric {
     }
 }
 
-/// Reads all objects; returns how long that took.
+/// Lists all objects and returns the elapsed time.
 fn fill_cache(server: &Server, mode: ListMode) -> Result<Duration, String> {
     let started = Instant::now();
     let count = match mode {
@@ -118,7 +119,8 @@ fn stream(server: &Server) -> Result<usize, String> {
                     count += chunk.kvs.len();
                     revision = chunk.header.unwrap_or_default().revision;
                 }
-                // The last piece alone tells the revision.
+                // Only the last chunk carries the revision, so a stream that ends without a
+                // revision has failed.
                 EventKind::End if revision == 0 => {
                     return Err(server.fail(&"RangeStream: the request was rejected"));
                 }

@@ -1,4 +1,5 @@
-//! The mixture of calls with which etcd's robustness tests stand for Kubernetes, as fast as they are answered.
+//! Mixed workload: the Kubernetes traffic profile of etcd's robustness tests, at maximum
+//! throughput.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -15,10 +16,11 @@ use crate::http2::{Connection, EventKind, Method};
 use crate::quantile::quantile_ms;
 
 const CLIENTS: usize = 20;
-/// Objects of a client on average; a list asks for as many at once.
+/// The average number of objects per client, and the limit of a list request.
 const OBJECTS_PER_CLIENT: usize = 10;
 
-/// What is measured by itself. A list is followed by a watch, which ends as soon as it has begun.
+/// A request type, whose latency is recorded separately. Each `List` is followed by a `Watch`,
+/// which is canceled once it is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum RequestKind {
     Get,
@@ -47,7 +49,7 @@ const WRITES: [(RequestKind, u32); 3] = [
 
 pub(super) struct Mixture {
     time: Duration,
-    /// Objects of earlier rounds are left alone.
+    /// The number of rounds so far. Each round uses its own key prefixes.
     rounds: usize,
 }
 
@@ -109,7 +111,7 @@ const fn p99(label: &'static str) -> Metric {
     }
 }
 
-/// Each client has a call of each sort under way, a read and a write.
+/// Runs all clients on one connection. Each client keeps one read and one write in flight.
 struct LoadGenerator {
     connection: Connection,
     range: Method,
@@ -124,9 +126,9 @@ struct LoadGenerator {
 struct Client {
     prefix: String,
     objects_created: usize,
-    /// Keys and the revisions at which they were changed last.
+    /// The client's keys and their mod revisions.
     objects: Vec<(Bytes, i64)>,
-    /// The newest revision that it knows.
+    /// The latest revision that the client has seen.
     revision: i64,
 }
 
@@ -171,7 +173,8 @@ impl LoadGenerator {
             polled.map_err(|error| error.to_string())?;
             let now = Instant::now();
             for event in events.drain(..) {
-                // The end of a call comes after its answer, and events of a watch may come after it was given up.
+                // Ignore events of finished calls: the end of a stream follows its response, and
+                // watch events can arrive after cancellation.
                 let Some(call) = self.in_flight.remove(&event.stream) else {
                     continue;
                 };
@@ -291,7 +294,7 @@ impl LoadGenerator {
     }
 }
 
-/// One of the kinds, by weight.
+/// Samples a request type from (type, weight) pairs.
 fn pick(random: &mut SmallRng, kinds: &[(RequestKind, u32)]) -> RequestKind {
     let all = kinds.iter().map(|(_, weight)| weight).sum();
     let mut left: u32 = random.random_range(0..all);
@@ -301,7 +304,7 @@ fn pick(random: &mut SmallRng, kinds: &[(RequestKind, u32)]) -> RequestKind {
         }
         left -= weight;
     }
-    unreachable!("less than all weights is left")
+    unreachable!("the sample is less than the total weight")
 }
 
 #[cfg(test)]

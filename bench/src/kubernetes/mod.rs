@@ -1,7 +1,8 @@
-//! What Kubernetes asks of its store: nine loads, each on Quorate and etcd in turns, with requests as kube-apiserver makes
-//! them, and what is expected of Quorate.
+//! The `kubernetes` benchmark: runs nine workloads against Quorate and etcd with kube-apiserver's
+//! requests, and compares Quorate's results with fixed targets.
 //!
-//! One process is all clients. They cost little (`http2`), and the report says how much.
+//! All clients run in this process on the low-overhead `http2` client. The report includes their
+//! CPU usage.
 
 mod compaction;
 mod fan_out;
@@ -30,7 +31,7 @@ pub(crate) use report::Spread;
 use report::{Metric, Row, Target, format_number, table};
 use server::Server;
 
-/// What to measure.
+/// Options of the `kubernetes` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Path to the quorate binary.
@@ -65,7 +66,7 @@ pub(crate) struct Options {
     directory: Option<PathBuf>,
 }
 
-/// The benches.
+/// The available workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Workload {
     /// 5,000 and then 15,000 nodes send heartbeats.
@@ -100,32 +101,32 @@ const NODE_LEASES: &str = "/registry/leases/kube-node-lease/";
 const PODS: &str = "/registry/pods/";
 const EVENTS: &str = "/registry/events/";
 
-/// How much of a load there is.
+/// The number and duration of a workload's rounds.
 #[derive(Clone, Copy)]
 struct Scale {
     rounds: u64,
-    /// Of a round.
     round_duration: Duration,
 }
 
-/// A load on one server, which goes on where its last round has ended.
+/// A workload on one server. Its state carries over from one round to the next.
 trait Benchmark: Sized {
     const NAME: &'static str;
-    /// What a round shows, in this order.
+    /// The metrics that [`Benchmark::round`] returns, in the same order.
     const METRICS: &'static [Metric];
 
-    /// A command that runs the server.
+    /// Returns the wrapper command, such as `strace`, that runs the server. Empty by default.
     fn wrapper() -> Vec<String> {
         Vec::new()
     }
 
-    /// Writes what is to be there before.
+    /// Loads the initial data.
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String>;
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String>;
 }
 
-/// Measures, prints the table and leaves it. Only what goes wrong is an error: how fast a disk is, differs by the minute.
+/// Runs the workloads, prints the table and writes the report. A missed target is not an error,
+/// because disk performance varies from minute to minute.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     let directory = disk.join(format!("quorate-kubernetes-{}", std::process::id()));
@@ -181,14 +182,14 @@ async fn measure(
     run_workload(options, directory, scale)
 }
 
-/// Rounds on both servers in turns. One stands still while the other is measured.
+/// Alternates rounds between the servers. Each server is paused while the other is measured.
 fn alternate<B: Benchmark>(
     options: &Options,
     directory: &Path,
     scale: Scale,
 ) -> Result<Vec<Row>, String> {
     let mut sides = Vec::new();
-    let members = usize::try_from(options.members).expect("a few");
+    let members = usize::try_from(options.members).expect("the member count fits in a usize");
     for (name, binary) in [("quorate", &options.ours), ("etcd", &options.etcd)] {
         eprintln!("{}: loading data into {name}", B::NAME);
         let mut server = Server::start(name, binary, directory, members, &B::wrapper())?;
@@ -196,7 +197,7 @@ fn alternate<B: Benchmark>(
         server.pause(true)?;
         sides.push((server, bench));
     }
-    // One list a figure, and the client's own share after them.
+    // For each server, one list of samples per metric, plus one for the client's CPU usage.
     let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::METRICS.len() + 1]);
     for round in 1..=scale.rounds {
         for ((server, bench), samples) in sides.iter_mut().zip(&mut rounds) {
@@ -235,7 +236,7 @@ fn alternate<B: Benchmark>(
         .collect())
 }
 
-/// Sizes do not differ from round to round: there is one.
+/// Measures memory and disk use in a single round, because sizes do not vary between rounds.
 async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>, String> {
     let [ours, etcd] =
         memory::cost_per_byte(&options.ours, &options.etcd, options.pods, directory).await?;
@@ -252,7 +253,8 @@ async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>,
     ])
 }
 
-/// The first 10 KB of a pod: as compressible, and each update changes something there.
+/// Returns the first 10 KB of a pod. This prefix compresses like a whole pod, and every update
+/// changes it.
 fn pod_10kb(pod: usize, version: u64) -> Vec<u8> {
     let mut value = OBJECTS.pod(pod as u64, version).1;
     value.truncate(10_000);

@@ -1,4 +1,5 @@
-//! Lists that are answered from a cache: it asks how far its watch has come until that is far enough.
+//! Consistent-list-from-cache workload: a watch cache requests progress notifications until its
+//! watch reaches a target revision.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,10 +15,10 @@ use crate::quantile::quantile_ms;
 
 const NODES: u64 = 5_000;
 const EVENTS_PER_SECOND: u32 = 5_000;
-/// Watches; all events are for the first one.
+/// The number of watches. Only the first receives events.
 const WATCHES: usize = 10;
 const INTERVAL: Duration = Duration::from_millis(100);
-/// After that a list gives up.
+/// The time after which a list from the cache stops waiting for progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Progress {
@@ -64,7 +65,8 @@ impl Benchmark for Progress {
                 &mut heartbeat,
                 &mut |_| !is_done.load(Ordering::Relaxed),
             );
-            let (latencies, late_events) = caches.join().expect("no panic")?;
+            let (latencies, late_events) =
+                caches.join().expect("the watcher thread does not panic")?;
             written?;
             let p999 = quantile_ms(latencies.into_iter(), 0.999);
             Ok(vec![p999, late_events as f64])
@@ -72,7 +74,8 @@ impl Benchmark for Progress {
     }
 }
 
-/// How far a watch has come, and what it is to reach.
+/// The latest progress revision of a watch, and the (target revision, request time) pairs that it
+/// has yet to reach.
 #[derive(Default)]
 struct WatchProgress {
     progress: i64,
@@ -80,7 +83,8 @@ struct WatchProgress {
 }
 
 impl WatchProgress {
-    /// Takes what was asked for up to this revision: how long each of it took.
+    /// Handles a progress notification, and returns the latency of every pending target that it
+    /// satisfies.
     fn on_progress(&mut self, revision: i64, at: Instant) -> Vec<Duration> {
         self.progress = self.progress.max(revision);
         let is_reached = |(target, _): &&(i64, Instant)| *target <= revision;
@@ -92,8 +96,11 @@ impl WatchProgress {
     }
 }
 
-/// Asks all watches for the newest revision, and again until each has reached it. Gives all waits, and how many events came
-/// after progress that promised that they had come.
+/// Periodically makes the current revision a target for every watch, and requests progress until
+/// each watch reaches it.
+///
+/// Returns the latencies, and the number of events that arrived after a progress notification had
+/// already covered their revision.
 fn poll_progress(server: &Server, time: Duration) -> Result<(Vec<Duration>, usize), String> {
     let quiet = (1..WATCHES).map(|number| format!("/registry/type-{number}/"));
     let prefixes: Vec<_> = std::iter::once(NODE_LEASES.to_owned())
@@ -103,7 +110,8 @@ fn poll_progress(server: &Server, time: Duration) -> Result<(Vec<Duration>, usiz
     let mut watches: Vec<_> = prefixes.iter().map(|_| WatchProgress::default()).collect();
     let (mut latencies, mut late_events) = (Vec::new(), 0);
     let started = Instant::now();
-    // A watch tells nothing before the first revision that it was made for.
+    // Delay the first request, because a watch reports no progress until the store reaches its
+    // start revision.
     let mut next = started + INTERVAL;
     loop {
         let is_done = started.elapsed() >= time;

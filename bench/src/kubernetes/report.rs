@@ -1,8 +1,9 @@
-//! What the rounds showed: medians, spreads, targets.
+//! Formats the results of the `kubernetes` benchmark as medians and ranges, and checks them against
+//! targets.
 
 use std::fmt::Write as _;
 
-/// What a bench shows, and what is expected of Quorate.
+/// A quantity that a workload measures, and Quorate's target for it.
 #[derive(Clone, Copy)]
 pub(super) struct Metric {
     pub(super) label: &'static str,
@@ -12,12 +13,12 @@ pub(super) struct Metric {
 
 #[derive(Clone, Copy)]
 pub(super) enum Target {
-    /// The figure explains others.
+    /// The metric is informational and has no target.
     None,
     AtMost(f64),
-    /// At most so many times what etcd shows.
+    /// At most this multiple of etcd's result.
     AtMostOfEtcd(f64),
-    /// At least so many times what etcd shows.
+    /// At least this multiple of etcd's result.
     AtLeastOfEtcd(f64),
 }
 
@@ -41,7 +42,7 @@ impl Target {
     }
 }
 
-/// All rounds of one server.
+/// The median, minimum and maximum of one server's rounds.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
 pub(crate) struct Spread {
     median: f64,
@@ -68,7 +69,7 @@ impl Spread {
     }
 }
 
-/// Three digits that count.
+/// Formats a value with about three significant digits.
 pub(super) fn format_number(value: f64) -> String {
     match value.abs() {
         100.0.. => format!("{value:.0}"),
@@ -77,7 +78,7 @@ pub(super) fn format_number(value: f64) -> String {
     }
 }
 
-/// One line of the table.
+/// The results of both servers for one metric.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     bench: &'static str,
@@ -105,7 +106,7 @@ impl Row {
     }
 }
 
-/// In Markdown.
+/// Formats the rows as a Markdown table.
 pub(super) fn table(rows: &[Row]) -> String {
     let mut text = String::from(
         "| workload | measurement | Quorate | etcd | target | met |\n|---|---|--:|--:|---|---|\n",

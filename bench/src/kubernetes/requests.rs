@@ -1,5 +1,5 @@
-//! The requests of kube-apiserver 1.37, field by field as its client library makes them of `Get`, `List`, `OptimisticPut`,
-//! `OptimisticDelete`, `Watch` and `RequestProgress`.
+//! Builds the requests of kube-apiserver 1.37, exactly as its etcd client does for `Get`, `List`,
+//! `OptimisticPut`, `OptimisticDelete`, `Watch` and `RequestProgress`.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -14,10 +14,10 @@ pub(super) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub(super) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 
-/// The metadata of watches: a member that has lost its leader ends them.
+/// gRPC metadata for watches, which makes a member close the stream when it loses its leader.
 pub(super) const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
 
-/// An object as it is now, or at a revision.
+/// Gets an object at `revision`, or its latest version if `revision` is 0.
 pub(super) fn get(key: &Bytes, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest {
         key: key.clone(),
@@ -27,8 +27,8 @@ pub(super) fn get(key: &Bytes, revision: i64) -> pb::RangeRequest {
     }
 }
 
-/// Objects below a prefix from a key on: the prefix itself, or what [`after`] says of the last page's last key. Also what
-/// RangeStream is asked, without a limit.
+/// Lists the objects under `prefix`, starting at `from`: the prefix itself, or [`next_key`] of the
+/// previous page's last key. `RangeStream` uses the same request without a limit.
 pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest {
         key: from,
@@ -39,12 +39,12 @@ pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::
     }
 }
 
-/// Where the page after a key begins.
+/// Returns the smallest key greater than `key`, where the next page starts.
 pub(super) fn next_key(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-/// Creates an object, attached to a lease if that is not 0.
+/// Creates an object if it does not exist. A `lease` of 0 means no lease.
 pub(super) fn create(key: &Bytes, value: Vec<u8>, lease: i64) -> pb::TxnRequest {
     let put = Request::RequestPut(pb::PutRequest {
         key: key.clone(),
@@ -55,7 +55,7 @@ pub(super) fn create(key: &Bytes, value: Vec<u8>, lease: i64) -> pb::TxnRequest 
     if_unchanged(key, 0, put, false)
 }
 
-/// Updates an object that was changed last at a revision; reads it if that is not so.
+/// Updates an object if its mod revision is `revision`, and reads it otherwise.
 pub(super) fn update(key: &Bytes, value: Vec<u8>, revision: i64) -> pb::TxnRequest {
     let put = Request::RequestPut(pb::PutRequest {
         key: key.clone(),
@@ -65,7 +65,7 @@ pub(super) fn update(key: &Bytes, value: Vec<u8>, revision: i64) -> pb::TxnReque
     if_unchanged(key, revision, put, true)
 }
 
-/// Deletes an object that was changed last at a revision; reads it if that is not so.
+/// Deletes an object if its mod revision is `revision`, and reads it otherwise.
 pub(super) fn delete(key: &Bytes, revision: i64) -> pb::TxnRequest {
     let delete = Request::RequestDeleteRange(pb::DeleteRangeRequest {
         key: key.clone(),
@@ -98,7 +98,7 @@ fn if_unchanged(key: &Bytes, revision: i64, then: Request, get_on_failure: bool)
     }
 }
 
-/// Watches a prefix after a revision.
+/// Watches `prefix` for events after `revision`.
 pub(super) fn watch(prefix: &str, revision: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
         key: Bytes::copy_from_slice(prefix.as_bytes()),
@@ -113,7 +113,7 @@ pub(super) fn watch(prefix: &str, revision: i64) -> pb::WatchRequest {
     }
 }
 
-/// Asks for the revision that the watches of a stream have reached.
+/// Requests a progress notification for the watches of a stream.
 pub(super) fn progress() -> pb::WatchRequest {
     pb::WatchRequest {
         request_union: Some(RequestUnion::ProgressRequest(
@@ -122,10 +122,10 @@ pub(super) fn progress() -> pb::WatchRequest {
     }
 }
 
-/// The end of a prefix, whose last byte is below 255.
+/// Returns the exclusive end of the key range of `prefix`, whose last byte must be below 255.
 fn prefix_end(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
-    *end.last_mut().expect("a prefix has letters") += 1;
+    *end.last_mut().expect("the prefix is not empty") += 1;
     end.into()
 }
 
@@ -135,7 +135,8 @@ mod tests {
 
     use super::*;
 
-    /// What etcd's client library 3.7.4 sent when it was called as kube-apiserver 1.37 calls it.
+    /// The expected bytes were recorded from etcd's client library 3.7.4, called as kube-apiserver
+    /// 1.37 calls it.
     #[test]
     fn requests_match_kube_apiserver_byte_for_byte() {
         let hex = |bytes: Vec<u8>| {

@@ -1,4 +1,4 @@
-//! A server under load: its processes, and what they take.
+//! Starts a cluster for the `kubernetes` benchmark, and measures its CPU and memory use.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -13,19 +13,20 @@ use crate::cluster::Cluster;
 use crate::compare::process;
 use crate::http2::{Connection, EventKind};
 
-/// How long a server may take until it answers.
+/// The timeout for a started or resumed server to serve a read.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One of the two that are compared.
+/// A running Quorate or etcd cluster.
 pub(super) struct Server {
     pub(super) name: &'static str,
-    /// The first member's: it gets the whole load.
+    /// The client address of the first member, which receives all load.
     pub(super) address: String,
     cluster: Cluster,
 }
 
 impl Server {
-    /// Starts members and waits until the first one serves. `before` is a command that runs each of them.
+    /// Starts the members, each under the `wrapper` command, and waits until the first serves
+    /// reads.
     pub(super) fn start(
         name: &'static str,
         binary: &Path,
@@ -69,7 +70,8 @@ impl Server {
         Ok(())
     }
 
-    /// Stops all of it, so that what it still does is not taken from the other server; or lets it go on.
+    /// Pauses all members, so their background work does not disturb the other server's round, or
+    /// resumes them.
     pub(super) fn pause(&mut self, pause: bool) -> Result<(), String> {
         for number in 0..self.cluster.size() {
             self.cluster.pause(number, pause);
@@ -88,7 +90,7 @@ impl Server {
         Connection::open(&self.address, true).map_err(|error| self.fail(&error))
     }
 
-    /// The revision of the store, by a linearizable read.
+    /// Returns the current revision, using a linearizable read.
     pub(super) fn revision(&self) -> Result<i64, String> {
         let get = requests::get(&Bytes::from_static(b"/registry/"), 0);
         let mut connection = self.connect()?;
@@ -96,25 +98,25 @@ impl Server {
         Ok(response.header.unwrap_or_default().revision)
     }
 
-    /// Of all members.
+    /// Returns the total CPU time of all members, in seconds.
     pub(super) fn cpu_seconds(&self) -> f64 {
         self.processes().map(process::cpu_seconds).sum()
     }
 
-    /// Resident memory of the first member.
+    /// Returns the resident set size of the first member.
     pub(super) fn resident_bytes(&self) -> u64 {
         self.first_process()
             .map_or(0, |id| process::resident_bytes(id).0)
     }
 
-    /// From now on only memory counts that is held from now on.
+    /// Resets the first member's peak resident set size.
     pub(super) fn reset_peak(&self) {
         if let Some(process) = self.first_process() {
             process::reset_peak(process);
         }
     }
 
-    /// The most that the first member has held since then.
+    /// Returns the first member's peak resident set size since [`Server::reset_peak`].
     pub(super) fn peak_bytes(&self) -> u64 {
         self.first_process().map_or(0, process::peak_bytes)
     }
@@ -128,7 +130,7 @@ impl Server {
     }
 }
 
-/// One call, and nothing beside it on this connection.
+/// Sends one request and waits for its response. The connection must have no other calls in flight.
 pub(super) fn unary<Response: Message + Default>(
     connection: &mut Connection,
     path: &str,
@@ -153,7 +155,9 @@ pub(super) fn unary<Response: Message + Default>(
 }
 
 pub(super) fn encode(request: &impl Message, out: &mut Vec<u8>) {
-    request.encode(out).expect("a buffer grows");
+    request
+        .encode(out)
+        .expect("encoding into a Vec cannot fail");
 }
 
 pub(super) fn decode<Response: Message + Default>(message: Bytes) -> Result<Response, String> {

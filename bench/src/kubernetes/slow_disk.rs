@@ -1,4 +1,5 @@
-//! Reads beside writers whose disk takes its time: a tracer holds up each sync, of any program and without rights.
+//! Slow disk workload: measures read latency under write load while `strace` delays every fsync.
+//! This works for any binary and needs no privileges.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -39,8 +40,9 @@ impl Benchmark for SlowDisk {
     ];
 
     fn wrapper() -> Vec<String> {
-        // As a process beside the server's (-D), so that this one keeps its number. Only what is traced is stopped for, but
-        // in a thread not before its first traced call: each begins with `sigaltstack`, in Rust as in Go.
+        // `-D` detaches strace, so the server keeps its process ID. `--seccomp-bpf` stops a thread
+        // only for traced system calls, but takes effect only after the thread's first traced call.
+        // `sigaltstack` is traced because Rust and Go threads both call it at startup.
         let command = "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
                      -e trace=fdatasync,fsync,sigaltstack -e inject=fdatasync,fsync:delay_enter=20000";
         command.split_whitespace().map(String::from).collect()
@@ -72,13 +74,14 @@ impl Benchmark for SlowDisk {
                 &mut |_| !is_done.load(Ordering::Relaxed),
             )?;
             let rate = writes.len() as f64 / started.elapsed().as_secs_f64();
-            let reads = reading.join().expect("no panic")?;
+            let reads = reading.join().expect("the reader thread does not panic")?;
             Ok(vec![quantile_ms(reads.into_iter(), 0.99), rate])
         })
     }
 }
 
-/// Reads objects at fixed times, whatever the server does.
+/// Sends gets at a fixed rate (open loop), and returns their latencies from the scheduled send
+/// times.
 fn read(server: &Server, time: Duration) -> Result<Vec<Duration>, String> {
     let mut connection = server.connect()?;
     let method = connection.method(requests::RANGE, &[]);

@@ -1,12 +1,14 @@
-//! Events brought together with the writes that they tell of.
+//! Computes watch latency by matching events with the writes that caused them.
 
 use std::time::{Duration, Instant};
 
 use super::watcher::Arrival;
 use super::writer::Write;
 
-/// How long after each commit the last watcher knew of it. Its first sign counts as the commit: the answer to the writer, or
-/// an event. Every watcher must have seen every write once, in order.
+/// Returns, for each write, the time from its commit until the last watcher received its event.
+///
+/// The commit time is estimated as the earliest of the writer's response and the watchers' events.
+/// Fails unless every watcher received every write exactly once, in order.
 pub(super) fn from_commit_to_last(
     writes: &[Write],
     watchers: &[Vec<Arrival>],
@@ -61,12 +63,13 @@ mod tests {
             acked: zero + ms(at),
             revision,
         };
-        // Answers may overtake each other. Revision 5 is seen by a watcher before the writer has its answer.
+        // The writes are listed out of revision order. A watcher sees revision 5 before the writer
+        // gets its response.
         let writes = [write(5, 20), write(4, 10)];
         let first = vec![(4, zero + ms(11)), (5, zero + ms(18))];
         let second = vec![(4, zero + ms(13)), (5, zero + ms(19))];
         let latencies = from_commit_to_last(&writes, &[first.clone(), second.clone()]);
-        assert_eq!(latencies.expect("all was seen"), [ms(3), ms(1)]);
+        assert_eq!(latencies.unwrap(), [ms(3), ms(1)]);
 
         let error = |watchers: &[Vec<Arrival>]| from_commit_to_last(&writes, watchers).err();
         let lost = error(&[first.clone(), second[1..].to_vec()]);
@@ -80,6 +83,6 @@ mod tests {
             Some("watcher 0 received 1 events for 2 writes")
         );
         let twice = error(&[vec![first[0], first[0], first[1]]]);
-        assert!(twice.is_some(), "no event may come twice");
+        assert!(twice.is_some(), "a duplicate event is an error");
     }
 }

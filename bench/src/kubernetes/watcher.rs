@@ -1,4 +1,4 @@
-//! An API server's watches, one for each type of resource, all on one connection.
+//! Emulates an API server's watches: one stream per resource type, all on one connection.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -11,20 +11,21 @@ use super::server::{Server, decode, encode};
 use super::writer::Write;
 use crate::http2::{Connection, Event, EventKind};
 
-/// How long the last events may take.
+/// The timeout for the remaining events after the writes have finished.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a watcher without events looks whether it is over.
+/// The interval at which an idle watcher checks whether it can stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When an event came: its revision and the time.
+/// The revision of an event and the time that it arrived.
 pub(super) type Arrival = (i64, Instant);
 
-/// How long watchers go on: until they have seen a revision, which is not known before the load has ended.
+/// The revision at which watchers stop. It is 0 until the writer has finished.
 #[derive(Default)]
 pub(super) struct FinalRevision(AtomicI64);
 
 impl FinalRevision {
-    /// These were all writes. If they have failed, nothing is waited for.
+    /// Sets the final revision to that of the last write. If the writes failed, watchers stop
+    /// immediately.
     pub(super) fn set_from(&self, writes: &Result<Vec<Write>, String>) {
         let revisions = writes.iter().flatten().map(|write| write.revision);
         self.0
@@ -41,20 +42,20 @@ impl FinalRevision {
     }
 }
 
-/// Watches that have begun.
+/// A connection with established watches.
 pub(super) struct Watcher {
     connection: Connection,
-    /// The number of each stream's watch.
+    /// Maps each stream ID to the index of its watch.
     watches: HashMap<u32, usize>,
-    /// What came before the last watch had begun.
+    /// Responses that arrived while other watches were still being created.
     buffered: Vec<WatchUpdate>,
 }
 
-/// What a watch says: its number, the message, and when that came.
+/// A watch's index, a response to that watch, and its arrival time.
 pub(super) type WatchUpdate = (usize, pb::WatchResponse, Instant);
 
 impl Watcher {
-    /// Begins to watch prefixes after a revision.
+    /// Watches each prefix for events after `revision`, and waits until all watches are created.
     pub(super) fn new(server: &Server, prefixes: &[String], revision: i64) -> Result<Self, String> {
         let mut connection = server.connect()?;
         let method = connection.method(requests::WATCH, &[requests::REQUIRE_LEADER]);
@@ -83,7 +84,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// What comes next, until then at most.
+    /// Returns the next responses, waiting no later than `until`.
     pub(super) fn poll(&mut self, until: Option<Instant>) -> Result<Vec<WatchUpdate>, String> {
         if !self.buffered.is_empty() {
             return Ok(std::mem::take(&mut self.buffered));
@@ -109,7 +110,7 @@ impl Watcher {
         Ok(updates)
     }
 
-    /// Asks each watch how far it has come.
+    /// Requests a progress notification on every watch stream.
     pub(super) fn request_progress(&mut self) {
         for stream in self.watches.keys() {
             self.connection
@@ -117,7 +118,8 @@ impl Watcher {
         }
     }
 
-    /// Notes all events of the first watch until the last one has come. The others see nothing.
+    /// Records the events of the first watch up to the final revision. An event on any other watch
+    /// is an error.
     pub(super) fn collect_arrivals(mut self, last: &FinalRevision) -> Result<Vec<Arrival>, String> {
         let mut arrivals = Vec::new();
         let mut newest = 0;

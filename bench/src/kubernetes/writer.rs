@@ -1,4 +1,5 @@
-//! A client that creates and updates objects: it knows the revision of each, as kube-apiserver does by its cache.
+//! A client that creates and updates objects with optimistic concurrency. It tracks each object's
+//! mod revision, as kube-apiserver's cache does.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -11,19 +12,20 @@ use super::requests;
 use super::server::{Server, decode, encode};
 use crate::http2::{Connection, EventKind, Method};
 
-/// When writes leave.
+/// The schedule for sending writes.
 #[derive(Clone, Copy)]
 pub(super) enum Pace {
-    /// At fixed times, whatever the server does. What it holds up counts from then.
+    /// Open loop at a fixed rate. Latency counts from the scheduled send time, which avoids
+    /// coordinated omission.
     PerSecond(u32),
-    /// As soon as fewer are under way.
+    /// Closed loop with this many writes in flight.
     InFlight(usize),
 }
 
-/// A write that was acknowledged.
+/// The timing and revision of an acknowledged write.
 #[derive(Clone, Copy)]
 pub(super) struct Write {
-    /// When it was to leave.
+    /// The scheduled send time.
     pub(super) due: Instant,
     pub(super) acked: Instant,
     pub(super) revision: i64,
@@ -37,13 +39,13 @@ impl Write {
 
 struct Object {
     key: Bytes,
-    /// 0 until it is created.
+    /// The object's mod revision, or 0 before it is created.
     revision: i64,
     version: u64,
     is_in_flight: bool,
 }
 
-/// The client.
+/// Writes a fixed set of objects over one connection.
 pub(super) struct Writer {
     connection: Connection,
     txn: Method,
@@ -52,7 +54,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// A client of objects with these keys, none of which is there.
+    /// Connects a writer for the objects with these keys, which must not exist yet.
     pub(super) fn new(server: &Server, keys: impl Iterator<Item = String>) -> Result<Self, String> {
         let connection = server.connect()?;
         let objects = keys.map(|key| Object {
@@ -80,8 +82,11 @@ impl Writer {
         written.map(drop)
     }
 
-    /// Updates some of the objects in turn as long as `goes_on` says so, which is told how many were sent; then waits for
-    /// the last answers. `value` makes an object's next version.
+    /// Writes the objects in `indexes` round-robin while `keep_going` returns `true`, then waits
+    /// for the remaining responses.
+    ///
+    /// `keep_going` receives the number of writes sent. `value` builds a value from an object's
+    /// index and version.
     pub(super) fn write(
         &mut self,
         indexes: Range<usize>,
@@ -145,7 +150,7 @@ impl Writer {
         }
     }
 
-    /// Sends the next object's next version.
+    /// Queues the write of the next object, and returns its stream ID.
     fn send(&mut self, value: &mut dyn FnMut(usize, u64) -> Vec<u8>) -> u32 {
         let object = &mut self.objects[self.next];
         object.is_in_flight = true;

@@ -1,8 +1,9 @@
-//! The life of a cluster: it grows with learners, its members are replaced, lose their disks, are restarted, stay away
-//! until they need a snapshot, are cut off from each other, reach their quota, and are removed down to one.
+//! Cluster lifecycle test: scale-up, member replacement, disk loss, rolling restart, snapshot
+//! catch-up, network partitions, quota exhaustion and scale-down.
 //!
-//! All of it happens to real processes under load whose history is judged. A second server goes through the same, and
-//! its windows without a write stand beside the first one's.
+//! The steps run on real processes under load, and the client history is checked for
+//! linearizability. An optional baseline server runs the same steps, so that write downtime can be
+//! compared.
 
 mod steps;
 
@@ -15,7 +16,7 @@ use crate::fleet::step_runner::{LoadOptions, StepResult, StepRunner, table};
 use quorate_sim_real::network::{self, Network};
 use quorate_sim_real::server::Server;
 
-/// What goes through its life, and where.
+/// Options of the `lifecycle` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Server binary to test. It must accept etcd's flags.
@@ -38,7 +39,7 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// Where members run.
+/// The network that connects the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum NetworkMode {
     /// Use network namespaces if permitted, and loopback otherwise.
@@ -49,10 +50,10 @@ enum NetworkMode {
     Loopback,
 }
 
-/// Size at which writes are refused: far above what the other steps leave behind.
+/// The backend quota. It is far above the store size that any step but the quota step reaches.
 const QUOTA_BYTES: u64 = 160 << 20;
 
-/// Runs the steps; `true` if everything holds.
+/// Runs the test. Returns `true` if there was no violation.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let network = set_up_network(options.network)?;
     let extra = &options.extra;
@@ -72,7 +73,8 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Where the members are to run; says so if it is not where they would best.
+/// Sets up network namespaces according to `mode`. Returns `None` for loopback, and prints a notice
+/// if that is a fallback.
 fn set_up_network(mode: NetworkMode) -> Result<Option<Rc<Network>>, String> {
     if mode == NetworkMode::Loopback {
         return Ok(None);
@@ -91,7 +93,7 @@ fn set_up_network(mode: NetworkMode) -> Result<Option<Rc<Network>>, String> {
     }
 }
 
-/// A server's program with flags that make logs short and quotas small.
+/// Configures a server binary with a small quota and frequent Raft log compaction.
 pub(crate) fn server(binary: &Path, extra: &[String]) -> Result<Server, String> {
     let mut flags = vec![
         format!("--quota-backend-bytes={QUOTA_BYTES}"),
@@ -107,7 +109,7 @@ fn file_name(path: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// One cluster's life; `None` if something was violated.
+/// Runs all steps on one server binary. Returns their results, or `None` after a violation.
 async fn run_steps(
     options: &Options,
     server: &Server,
@@ -122,8 +124,9 @@ async fn run_steps(
     steps::force_snapshot_catch_up(&mut runner, steps::Outage::Stopped).await?;
     if has_network {
         steps::partition(&mut runner).await?;
-        // Not right after the other absence: a leader keeps its log for a while after it has sent a snapshot. The
-        // cuts have given the leadership to others.
+        // This step runs after the partitions, not right after the first snapshot step, because a
+        // leader retains its Raft log for a while after sending a snapshot. The partitions have
+        // changed the leader.
         steps::force_snapshot_catch_up(&mut runner, steps::Outage::Isolated).await?;
     } else {
         println!("  skipped the partition steps: they need one network namespace per member");

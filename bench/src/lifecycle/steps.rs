@@ -1,4 +1,4 @@
-//! The steps of a cluster's life.
+//! The steps of the cluster lifecycle test.
 
 use std::time::Duration;
 
@@ -10,15 +10,17 @@ use quorate_sim_real::operator as api;
 use quorate_sim_real::retry::{until, until_with_attempt_timeout};
 use quorate_sim_real::server::Server;
 
-/// Entries after which etcd drops what is old from its log, and how many it keeps for followers.
+/// The value of `--snapshot-count`: the number of entries after which etcd compacts its Raft log.
+/// It then keeps `CATCHUP_ENTRIES` entries for slow followers.
 pub(super) const SNAPSHOT_COUNT: u64 = 500;
 pub(super) const CATCHUP_ENTRIES: u64 = 100;
-/// etcd drops entries so many at a time.
+/// etcd discards Raft log entries in batches of this size.
 const ETCD_COMPACTION_BATCH: u64 = 100;
-/// A member that is not part of a majority does not answer a linearizable read within this time.
+/// A member that does not serve a linearizable read within this time is considered cut off from the
+/// quorum.
 const MINORITY_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Members join as learners and are promoted.
+/// Grows the cluster to `members` voters, by adding and promoting one learner at a time.
 pub(super) async fn grow(
     runner: &mut StepRunner,
     server: &Server,
@@ -34,11 +36,12 @@ pub(super) async fn grow(
     Ok(())
 }
 
-/// Every member is removed, and a new one with an empty disk takes its place. The first one leads, the others do not.
+/// Replaces every member with a new, empty one. The first member is removed while it is the leader,
+/// and the others as followers.
 pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Result<(), String> {
     for (index, name) in runner.fleet.names().into_iter().enumerate() {
         let is_leader = index == 0;
-        let last = runner.fleet.names().pop().expect("there are members");
+        let last = runner.fleet.names().pop().expect("the cluster has members");
         runner
             .fleet
             .transfer_leadership(if is_leader { &name } else { &last })
@@ -59,7 +62,7 @@ pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Res
     Ok(())
 }
 
-/// A member's disk is gone with everything on it.
+/// Kills the leader, deletes its data, and replaces it with a new member.
 pub(super) async fn lose_leader_disk(
     runner: &mut StepRunner,
     server: &Server,
@@ -77,7 +80,7 @@ pub(super) async fn lose_leader_disk(
         .await
 }
 
-/// One member after the other is stopped and started.
+/// Performs a rolling restart.
 pub(super) async fn restart_all(runner: &mut StepRunner) -> Result<(), String> {
     for name in runner.fleet.names() {
         runner
@@ -90,14 +93,15 @@ pub(super) async fn restart_all(runner: &mut StepRunner) -> Result<(), String> {
     Ok(())
 }
 
-/// How a follower is away.
+/// The way in which a follower is taken offline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outage {
     Stopped,
     Isolated,
 }
 
-/// A follower is away until the others' logs do not reach back to what it has; it must get a snapshot.
+/// Keeps a follower offline until the other members have compacted the log entries that it needs,
+/// then checks that it catches up from a snapshot.
 pub(super) async fn force_snapshot_catch_up(
     runner: &mut StepRunner,
     outage: Outage,
@@ -143,8 +147,11 @@ pub(super) async fn force_snapshot_catch_up(
         .await
 }
 
-/// Waits until a member that is cut off has given its connections up: what was sent until then could still reach it. An
-/// etcd 3.7 does so after many minutes only; what it is sent meanwhile is less than what is written.
+/// Waits until an isolated member has dropped its peer connections. Until then, data already sent
+/// to it could still be delivered when the partition heals.
+///
+/// Callers skip this for etcd 3.7, which takes many minutes to drop them. The data that it is sent
+/// in the meantime is less than the test writes.
 async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
     let member = fleet.member(name);
     let others = others(fleet, name);
@@ -160,10 +167,10 @@ async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String
     .await
 }
 
-/// An index that no member that is away can have passed.
+/// Returns a Raft index that no offline member can have passed.
 async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
     let urls = fleet.urls();
-    // What was on its way to the one that left comes before this in the log.
+    // This write follows every entry that was in flight to the offline member.
     let put = async || api::put(&urls[0], "filler", b"small").await;
     until("writing a value", put).await?;
     let status = async || api::status(&urls[0]).await;
@@ -172,14 +179,14 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
         .raft_index)
 }
 
-/// Whether no member that is there can tell a follower what comes after an index.
+/// Whether every online member has discarded the Raft log entries that follow `index`.
 async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
     let urls = fleet.urls();
     for member in fleet.members() {
         if !urls.contains(&member.client_url) {
             continue;
         }
-        // etcd serves followers from memory, others from the log's files.
+        // etcd serves followers from its in-memory log, and Quorate from its WAL files.
         let is_compacted = if member.is_etcd() {
             let label = format!("requesting the status of {}", member.name);
             let status = until(&label, async || api::status(&member.client_url).await).await?;
@@ -195,7 +202,7 @@ async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Which ways between a member and the others are concerned.
+/// The directions of a member's traffic that a partition drops.
 struct Direction {
     outbound: bool,
     inbound: bool,
@@ -216,7 +223,8 @@ impl Direction {
     };
 }
 
-/// Real cuts: the leader is cut off in both directions, in either one, and a bridge stands between two halves.
+/// Runs the network partition steps: the leader is isolated fully, then in each direction, and
+/// finally the cluster is split with a bridge member.
 pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
     for (name, direction) in [
         ("leader isolated", Direction::BOTH),
@@ -229,7 +237,7 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
                 let index = runner.fleet.index_of(&leader);
                 isolate(&runner.fleet, &leader, &direction);
                 runner.fleet.set_offline(index, true);
-                // Leaders differ only by what has been cut: this waits for its effect.
+                // Wait until the other members have elected a new leader and serve reads.
                 runner.fleet.leader().await?;
                 api::revision(&runner.fleet.urls()).await?;
                 wait_until_reads_fail(runner, &leader).await?;
@@ -244,7 +252,8 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
         .await
 }
 
-/// Two halves that only one follower belongs to both of. The leader's half goes on.
+/// Splits the cluster into two groups, with one follower connected to both. The leader's group
+/// stays available.
 async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     let leader = runner.fleet.leader().await?;
     let mut others = runner.fleet.names();
@@ -275,7 +284,8 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until a member answers no linearizable read any more: the cut works.
+/// Waits until a member stops serving linearizable reads, which confirms that the partition is
+/// effective.
 async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), String> {
     let member = runner.fleet.member(name);
     let label = format!("waiting for {name} to stop serving linearizable reads");
@@ -289,7 +299,7 @@ async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), St
     .await
 }
 
-/// Cuts a member off from all others.
+/// Drops traffic between a member and all other members in the given directions.
 fn isolate(fleet: &Fleet, name: &str, direction: &Direction) {
     let others = others(fleet, name);
     for_pairs(fleet, &[name.to_string()], &others, |own, other| {
@@ -324,7 +334,7 @@ fn others(fleet: &Fleet, name: &str) -> Vec<String> {
 fn for_pairs(fleet: &Fleet, left: &[String], right: &[String], act: impl Fn(&Host, &Host)) {
     let host = |name: &str| {
         let host = fleet.member(name).host();
-        host.expect("cuts are made between namespaces").clone()
+        host.expect("partitions require network namespaces").clone()
     };
     for left in left {
         for right in right {
@@ -333,7 +343,8 @@ fn for_pairs(fleet: &Fleet, left: &[String], right: &[String], act: impl Fn(&Hos
     }
 }
 
-/// Values are written until the quota refuses them; then the operator makes room.
+/// Writes until the quota raises NOSPACE, then recovers as an operator would: compact, defragment
+/// and disarm the alarm.
 pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String> {
     runner
         .step("fill the quota, then free space", async |runner| {
@@ -360,7 +371,8 @@ pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String>
             for url in &urls {
                 api::defragment(url).await?;
             }
-            // A member that reached its quota later has raised an alarm of its own meanwhile.
+            // Disarm in a loop, because a member that reached its quota later may have raised its
+            // own alarm since.
             until("waiting for writes to succeed again", async || {
                 for alarm in api::alarms(&urls).await? {
                     api::disarm(&urls, alarm).await?;
@@ -373,7 +385,7 @@ pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String>
         .await
 }
 
-/// Members are removed until one is left, leaders too.
+/// Removes members until one is left, alternating between the leader and a follower.
 pub(super) async fn shrink(runner: &mut StepRunner) -> Result<(), String> {
     while runner.fleet.names().len() > 1 {
         let size = runner.fleet.names().len() - 1;

@@ -1,14 +1,14 @@
-//! How many bytes of a disk a server takes, and whether the system has them in its cache.
+//! Measures a server's disk usage, and moves its files into or out of the page cache.
 
 use std::fs::{DirEntry, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// The blocks of all files below a directory.
+/// Returns the bytes allocated to all files under `directory`.
 pub(super) fn directory_bytes(directory: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else {
-        return 0; // It was removed just now.
+        return 0; // The directory was removed concurrently.
     };
     let entry_bytes = |entry: DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
@@ -18,7 +18,7 @@ pub(super) fn directory_bytes(directory: &Path) -> u64 {
     entries.flatten().map(entry_bytes).sum()
 }
 
-/// All that is used of its file system, once everything is written.
+/// Syncs the file system that holds `directory`, and returns its used bytes.
 pub(super) fn file_system_bytes(directory: &Path) -> Result<u64, String> {
     let used = File::open(directory).and_then(|directory| {
         rustix::fs::syncfs(&directory)?;
@@ -28,7 +28,7 @@ pub(super) fn file_system_bytes(directory: &Path) -> Result<u64, String> {
     used.map_err(|error| format!("{}: {error}", directory.display()))
 }
 
-/// Has the system forget a file.
+/// Evicts a file from the page cache.
 pub(super) fn evict(file: &mut File) -> io::Result<()> {
     file.sync_data()?;
     Ok(rustix::fs::fadvise(
@@ -39,13 +39,13 @@ pub(super) fn evict(file: &mut File) -> io::Result<()> {
     )?)
 }
 
-/// Has the system keep a file, as far as there is room.
+/// Reads a file to load it into the page cache, as far as memory allows.
 pub(super) fn cache(file: &mut File) -> io::Result<()> {
     let mut file = io::BufReader::with_capacity(1 << 20, file);
     io::copy(&mut file, &mut io::sink()).map(drop)
 }
 
-/// Does that to all files below a directory.
+/// Applies `work` to every file under `path`, recursively.
 pub(super) fn for_each_file(path: &Path, work: fn(&mut File) -> io::Result<()>) -> io::Result<()> {
     if !path.is_dir() {
         return work(&mut File::open(path)?);

@@ -1,8 +1,10 @@
-//! What a byte of Kubernetes objects costs in memory and on the disk, and how long a read takes, over the size of the data.
+//! The `memory` benchmark: measures memory, disk space and read latency as a store of Kubernetes
+//! objects grows.
 //!
-//! Pods are created and then updated some times, part after part, in both servers alike. After each part both are
-//! measured at rest, and every value that is read is compared with the one that was written. In the end both are killed and
-//! started twice, from the disk and from the system's cache, and measured once more.
+//! Both servers receive the same batches of pods, which are created and then updated several times.
+//! After each batch, the servers are measured while idle, and every value read is verified.
+//! Finally, each server is killed and restarted with a cold and then a warm page cache, and
+//! measured again.
 
 mod disk;
 pub(crate) mod objects;
@@ -30,7 +32,7 @@ use crate::compare::process::resident_bytes;
 use objects::{Objects, PODS_PER_NODE};
 use peak::PeakSampler;
 
-/// What to measure.
+/// Options of the `memory` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Path to the quorate binary.
@@ -66,29 +68,30 @@ pub(crate) struct Options {
     whole_file_system: bool,
 }
 
-/// Requests in flight while data are written.
+/// The number of concurrent writers that load the data.
 const WRITERS: u64 = 32;
-/// Reads of each kind at each size.
+/// The number of reads per latency measurement.
 const READS: u64 = 2_000;
-/// A server is at rest when its memory has not changed for so long.
+/// A server counts as idle once its memory use has been stable for this long.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// How long it may take to start, or to come to rest.
+/// The timeout for a server to start, or to become idle.
 const TIMEOUT: Duration = Duration::from_secs(1200);
 
-/// A server at one size.
+/// The measurements of one server at one store size.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 struct Figures {
-    /// Memory of the process without mapped files.
+    /// Resident memory, excluding mapped files.
     own_bytes: u64,
-    /// The most of that since the process began.
+    /// The peak of `own_bytes` since the process started.
     peak_bytes: u64,
-    /// With the pages of files that it has mapped.
+    /// Resident memory, including mapped files.
     resident_bytes: u64,
     disk_bytes: u64,
     newest_us: Delay,
     oldest_us: Delay,
     hash_ms: u64,
-    /// Until the first read, if it was killed just before: with its files in the system's cache, and without.
+    /// The time from restart to first read, with a warm page cache here and a cold one in
+    /// `cold_restart_ms`. Set only for the measurement after the restarts.
     restart_ms: Option<u64>,
     cold_restart_ms: Option<u64>,
 }
@@ -99,32 +102,32 @@ struct Delay {
     p99: u64,
 }
 
-/// Both servers at one size.
+/// The measurements of both servers at one store size.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 struct Point {
-    /// Keys and values that were written.
+    /// The total size of all keys and values written.
     stored_bytes: u64,
     ours: Figures,
     etcd: Option<Figures>,
 }
 
-/// Key and value of a pod, by its number and version.
+/// A function that returns a pod's key and value, given its number and version.
 type PodFn = fn(Objects, u64, u64) -> (String, Vec<u8>);
 
 struct ServerUnderTest {
     name: &'static str,
     cluster: Cluster,
     directory: PathBuf,
-    /// What it takes of the disk, by its directory.
+    /// Measures the disk space used under the server's directory.
     disk_bytes: fn(&Path) -> Result<u64, String>,
     client: KvClient<Channel>,
     peak: PeakSampler,
     pod: PodFn,
-    /// The revision of each version of each pod.
+    /// The revision of each write, indexed by pod and then by version.
     revisions: Vec<Vec<i64>>,
 }
 
-/// Measures both and writes the report.
+/// Runs the benchmark and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let temporary = std::env::temp_dir().join(format!("quorate-memory-{}", std::process::id()));
     let directory = options.directory.clone().unwrap_or(temporary);
@@ -134,14 +137,15 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// What each byte stored takes.
+/// Bytes of memory and disk space used per byte stored.
 pub(crate) struct CostPerByte {
-    /// Resident, with the pages of files that the process has mapped.
+    /// Resident memory, including mapped files.
     pub(crate) memory: f64,
     pub(crate) disk: f64,
 }
 
-/// What so many pods take in both servers, each updated five times.
+/// Loads `pods` pods with five updates each, and returns the cost per stored byte of Quorate and
+/// etcd, in that order.
 pub(crate) async fn cost_per_byte(
     ours: &Path,
     etcd: &Path,
@@ -208,7 +212,7 @@ async fn measure(
     Ok(points)
 }
 
-/// Measures each server in turn; ours is the first.
+/// Measures each server in turn. The first server must be Quorate.
 async fn point(
     stored_bytes: u64,
     servers: &mut [ServerUnderTest],
@@ -252,13 +256,13 @@ async fn start(
     })
 }
 
-/// Starts the process, and waits for its first read.
+/// Starts the server process and waits until it serves a read.
 async fn start_and_wait(
     name: &str,
     cluster: &mut Cluster,
 ) -> Result<(KvClient<Channel>, PeakSampler), String> {
     cluster.start(0)?;
-    let peak = PeakSampler::start(cluster.process_id(0).expect("just started"));
+    let peak = PeakSampler::start(cluster.process_id(0).expect("the member was started"));
     let url = cluster.client_urls()[0].clone();
     let started = Instant::now();
     loop {
@@ -285,7 +289,7 @@ fn get(key: &str, revision: i64) -> pb::RangeRequest {
     }
 }
 
-/// Writes an object; returns its revision and how long it is.
+/// Writes an object. Returns its revision and the size of its key and value in bytes.
 async fn put(
     client: &mut KvClient<Channel>,
     (key, value): (String, Vec<u8>),
@@ -305,7 +309,7 @@ impl ServerUnderTest {
         format!("{}: {error}", self.name)
     }
 
-    /// Creates pods, and updates all of them as often; returns how many bytes that were.
+    /// Creates the pods and updates each `updates` times. Returns the number of bytes written.
     async fn write(
         &mut self,
         objects: Objects,
@@ -313,10 +317,13 @@ impl ServerUnderTest {
         updates: u64,
     ) -> Result<u64, String> {
         let mut bytes = 0;
-        self.revisions
-            .resize(usize::try_from(pods.end).expect("few pods"), Vec::new());
+        self.revisions.resize(
+            usize::try_from(pods.end).expect("the pod count fits in a usize"),
+            Vec::new(),
+        );
         for version in 0..=updates {
-            // Each writer waits for its put before the next, and every server gets the same order of revisions per key.
+            // Each pod belongs to one sequential writer, so both servers see a key's versions in
+            // the same order.
             let writers = (0..WRITERS).map(|writer| {
                 let (client, pods, make) = (self.client.clone(), pods.clone(), self.pod);
                 tokio::spawn(async move {
@@ -325,7 +332,8 @@ impl ServerUnderTest {
                     for pod in pods.filter(|pod| pod % WRITERS == writer) {
                         let (revision, mut bytes) =
                             put(&mut client, make(objects, pod, version)).await?;
-                        // What comes with pods: an event about each, and the heartbeats of their nodes.
+                        // Add the traffic that accompanies pods: one Event object per pod, and node
+                        // heartbeats.
                         if version == 0 {
                             bytes += put(&mut client, objects.event(pod)).await?.1;
                         }
@@ -341,7 +349,8 @@ impl ServerUnderTest {
             for writer in writers.collect::<Vec<_>>() {
                 let written = writer.await.map_err(|error| self.fail(&error))?;
                 for (pod, revision, len) in written.map_err(|error| self.fail(&error))? {
-                    self.revisions[usize::try_from(pod).expect("few pods")].push(revision);
+                    self.revisions[usize::try_from(pod).expect("the pod number fits in a usize")]
+                        .push(revision);
                     bytes += len as u64;
                 }
             }
@@ -349,7 +358,7 @@ impl ServerUnderTest {
         Ok(bytes)
     }
 
-    /// What it costs once it was killed and has started again.
+    /// Restarts the server with a cold and then a warm page cache, and measures it again.
     async fn figures_after_restart(&mut self, objects: Objects) -> Result<Figures, String> {
         let cold_restart_ms = Some(self.restart(disk::evict).await?);
         let restart_ms = Some(self.restart(disk::cache).await?);
@@ -360,7 +369,8 @@ impl ServerUnderTest {
         })
     }
 
-    /// Kills it and does something to its files; returns the milliseconds from its start to its first read.
+    /// Kills the server, applies `prepare` to each of its files, and restarts it. Returns the
+    /// milliseconds from start to first read.
     async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
         self.cluster.kill(0);
         disk::for_each_file(&self.directory, prepare).map_err(|error| self.fail(&error))?;
@@ -369,7 +379,7 @@ impl ServerUnderTest {
         Ok(started.elapsed().as_millis() as u64)
     }
 
-    /// What it costs at rest.
+    /// Waits for the server's memory use to settle, then takes all measurements.
     async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
         let process = self.cluster.process_id(0);
         let process = process.ok_or_else(|| self.fail(&"the server exited"))?;
@@ -377,7 +387,8 @@ impl ServerUnderTest {
         let (mut last, mut since) = (0, Instant::now());
         while since.elapsed() < SETTLE_TIME && started.elapsed() < TIMEOUT {
             let (_, anonymous) = resident_bytes(process);
-            // After writes it falls; after a start it rises, while values come out of the files.
+            // Memory use can move either way: it falls after writes, and rises after a start while
+            // values are loaded from files.
             if anonymous.abs_diff(last) > last / 200 {
                 (last, since) = (anonymous, Instant::now());
             }
@@ -399,11 +410,12 @@ impl ServerUnderTest {
         })
     }
 
-    /// Gets of pods from anywhere, one after the other: as they are now, or as they were created.
+    /// Measures sequential gets of random pods and verifies the values. Reads the first version if
+    /// `is_old` is set, and the latest otherwise.
     async fn read(&mut self, objects: Objects, is_old: bool) -> Result<Delay, String> {
         let mut random = SmallRng::seed_from_u64(objects.seed);
-        let mut latencies =
-            Histogram::<u64>::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+        let mut latencies = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3)
+            .expect("the histogram bounds are valid");
         for _ in 0..READS {
             let pod = random.random_range(0..self.revisions.len());
             let versions = &self.revisions[pod];
@@ -429,7 +441,7 @@ impl ServerUnderTest {
         })
     }
 
-    /// The milliseconds that `HashKV` of everything takes.
+    /// Returns the duration of `HashKV` over the whole store, in milliseconds.
     async fn hash(&self) -> Result<u64, String> {
         let url = self.cluster.client_urls()[0].clone();
         let client = MaintenanceClient::connect(url).await;

@@ -1,8 +1,10 @@
-//! Kubernetes objects as an API server stores them: protobuf with managed fields, made from a seed.
+//! Generates realistic Kubernetes objects from a seed, encoded as an API server stores them:
+//! protobuf with managed fields.
 //!
-//! Field numbers are those of the published types. What differs from pod to pod is what differs in a cluster: names,
-//! ids, addresses, hashes, times; what one deployment's pods share is drawn once a deployment. An update is what
-//! kubelets write: a condition, a restarted container, the time of a managed field.
+//! Field numbers follow the published Kubernetes types. As in a real cluster, pods differ in names,
+//! IDs, addresses, hashes and timestamps, and the pods of a deployment share a template. An update
+//! changes what a kubelet would: a condition, a container's restart count, or a managed field's
+//! timestamp.
 
 use std::fmt::Write as _;
 
@@ -15,11 +17,10 @@ use super::parts::{
 };
 use super::wire::Message;
 
-/// Pods of one deployment.
+/// The number of pods per deployment.
 const REPLICAS: u64 = 40;
-/// Pods of one node.
 pub(super) const PODS_PER_NODE: u64 = 30;
-/// Any moment; times are counted from here.
+/// An arbitrary Unix time on which all timestamps are based.
 const EPOCH_SECONDS: u64 = 1_750_000_000;
 
 const WORDS: [&str; 48] = [
@@ -73,13 +74,13 @@ const WORDS: [&str; 48] = [
     "worker",
 ];
 
-/// All objects of one seed.
+/// A deterministic generator of Kubernetes objects.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Objects {
     pub(crate) seed: u64,
 }
 
-/// What a deployment says of each of its pods.
+/// The pod template that all pods of a deployment share.
 struct Template {
     name: String,
     namespace: String,
@@ -100,16 +101,16 @@ struct Container {
 }
 
 impl Objects {
-    /// A pod as it is encrypted at rest, with noise in place of the cipher's text.
+    /// Returns a pod as stored with encryption at rest, using random bytes as the ciphertext.
     pub(crate) fn encrypted_pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
         let (key, mut value) = self.pod(number, version);
         self.random(100 + version, number).fill(&mut value[..]);
         (key, [b"k8s:enc:aescbc:v1:key1:", &value[..]].concat())
     }
 
-    /// The key of a pod, and its value after so many updates.
+    /// Returns a pod's key, and its value after `version` updates.
     pub(crate) fn pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
-        // Pods of many deployments are created side by side.
+        // Interleave the pods of eight deployments, as if they were rolled out concurrently.
         let template = self.template(number / (REPLICAS * 8) * 8 + number % 8);
         let mut random = self.random(1, number);
         let suffix = name_suffix(&mut random, 5);
@@ -209,7 +210,7 @@ impl Objects {
         (key, storage_envelope("v1", "Pod", pod))
     }
 
-    /// The heartbeat of a node: a small object that is written very often.
+    /// Returns the key and value of a node's Lease object, which is small and updated often.
     pub(crate) fn heartbeat(self, node: u64, version: u64) -> (String, Vec<u8>) {
         let mut random = self.random(2, node);
         let name = node_name(node);
@@ -231,7 +232,7 @@ impl Objects {
         )
     }
 
-    /// An event about a pod.
+    /// Returns the key and value of an Event object about a pod.
     pub(crate) fn event(self, number: u64) -> (String, Vec<u8>) {
         let mut random = self.random(3, number);
         let template = self.template(number % 997);
@@ -288,7 +289,8 @@ impl Objects {
     }
 
     fn random(self, kind: u64, number: u64) -> SmallRng {
-        // An odd factor and a shift: neighbours must not draw alike.
+        // Hash the inputs with a multiply and xorshift, so that adjacent numbers yield unrelated
+        // seeds.
         let mixed = (self.seed ^ kind << 56 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         SmallRng::seed_from_u64(mixed ^ mixed >> 29)
     }
@@ -375,7 +377,7 @@ impl Objects {
         random: &mut SmallRng,
     ) -> Message {
         let started = created + 4;
-        // Every second update is a restart, the others are a container that was not ready for a while.
+        // Every second update is a container restart. The others are readiness changes.
         let restarts = version / 2;
         let node = number / PODS_PER_NODE;
         let host = format!("192.168.{}.{}", node / 256 % 256, node % 256);
@@ -433,7 +435,7 @@ impl Objects {
 }
 
 impl Template {
-    /// What the controller has set, as managed fields name it.
+    /// Returns the managed fields JSON for the fields that the controller manager sets.
     fn spec_fields(&self) -> String {
         let mut json = String::from(r#"{"f:metadata":{"f:annotations":{".":{}"#);
         for (key, _) in &self.annotations {

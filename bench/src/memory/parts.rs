@@ -1,4 +1,4 @@
-//! Parts that objects of every kind are made of.
+//! Building blocks shared by the generated Kubernetes objects.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use rand::rngs::SmallRng;
 
 use super::wire::Message;
 
-/// The conditions of a pod.
+/// The condition types in a pod's status.
 pub(super) const CONDITIONS: [&str; 5] = [
     "PodReadyToStartContainers",
     "Initialized",
@@ -16,7 +16,8 @@ pub(super) const CONDITIONS: [&str; 5] = [
     "PodScheduled",
 ];
 
-/// An object as it is stored: behind a magic number, with its type.
+/// Wraps an object in Kubernetes' storage format: a magic prefix, then a `runtime.Unknown` message
+/// with the object's type.
 pub(super) fn storage_envelope(version: &str, kind: &str, object: Message) -> Vec<u8> {
     let kind = Message::default().text(1, version).text(2, kind);
     let unknown = Message::default()
@@ -99,7 +100,7 @@ pub(super) fn uuid(random: &mut SmallRng) -> String {
     )
 }
 
-/// Letters and digits as Kubernetes draws them for names.
+/// Returns `count` random characters from the alphabet that Kubernetes uses for generated names.
 pub(super) fn name_suffix(random: &mut SmallRng, count: usize) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     (0..count)
@@ -107,7 +108,7 @@ pub(super) fn name_suffix(random: &mut SmallRng, count: usize) -> String {
         .collect()
 }
 
-/// What the kubelet has set.
+/// Returns the managed fields JSON for the status fields that the kubelet sets.
 pub(super) fn status_fields(address: &str) -> String {
     let mut json = String::from(r#"{"f:status":{"f:conditions":{"#);
     for condition in CONDITIONS.iter().filter(|it| **it != "PodScheduled") {

@@ -1,4 +1,5 @@
-//! The most memory that a process has held of its own. The kernel's own peak counts mapped files, which it can take back.
+//! Samples the peak anonymous memory of a process. The kernel's own peak (`VmHWM`) includes mapped
+//! files, which are reclaimable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +9,7 @@ use crate::compare::process::resident_bytes;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Samples a process until it is dropped.
+/// Samples a process's memory on a background thread until this value is dropped.
 pub(super) struct PeakSampler(Arc<AtomicU64>);
 
 impl PeakSampler {

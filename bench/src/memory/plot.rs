@@ -1,4 +1,4 @@
-//! The table and the chart.
+//! Writes the results of the `memory` benchmark as a Markdown table, JSON and an SVG chart.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -8,16 +8,17 @@ use plotters::prelude::*;
 
 use super::{Figures, Point};
 
-/// Each server with its colours, for the first and the second line of a panel.
+/// Each server's name, and its colors for the first and second line of a panel.
 const SERVERS: [(&str, [RGBColor; 2]); 2] = [
     ("Quorate", [RGBColor(46, 125, 50), RGBColor(150, 190, 152)]),
     ("etcd", [RGBColor(69, 90, 200), RGBColor(162, 172, 227)]),
 ];
 
-/// What a panel shows of each server, with its name.
+/// A line in a chart panel: its label, and a function that extracts its value.
 type Line = (&'static str, fn(&Figures) -> f64);
 
-/// Prints the table, and leaves table, figures and chart.
+/// Prints the table, and writes `memory.md`, `memory.json` and `memory.svg` to the `output`
+/// directory.
 pub(super) fn write_report(output: &Path, points: &[Point]) -> Result<(), String> {
     let text = table(points);
     println!("\n{text}");

@@ -1,11 +1,11 @@
-//! Protobuf fields, written one after the other: what Kubernetes stores is made of nothing else.
+//! A minimal protobuf encoder, sufficient for building Kubernetes objects.
 
-/// A message that is being written.
+/// A builder for an encoded protobuf message.
 #[derive(Debug, Default)]
 pub(super) struct Message(Vec<u8>);
 
 impl Message {
-    /// Adds a string or bytes.
+    /// Appends a string or bytes field.
     pub(super) fn text(mut self, field: u32, text: impl AsRef<[u8]>) -> Self {
         let text = text.as_ref();
         self.varint(u64::from(field << 3 | 2));
@@ -14,19 +14,19 @@ impl Message {
         self
     }
 
-    /// Adds a number or a truth.
+    /// Appends a varint field: an integer or a boolean.
     pub(super) fn number(mut self, field: u32, number: u64) -> Self {
         self.varint(u64::from(field << 3));
         self.varint(number);
         self
     }
 
-    /// Adds a message.
+    /// Appends a nested message.
     pub(super) fn message(self, field: u32, message: Self) -> Self {
         self.text(field, message.0)
     }
 
-    /// Adds a message for each item.
+    /// Appends a repeated message field, with one element per item.
     pub(super) fn each<T>(
         self,
         field: u32,
@@ -38,7 +38,7 @@ impl Message {
             .fold(self, |all, item| all.message(field, message(item)))
     }
 
-    /// Adds a map of strings.
+    /// Appends a `map<string, string>` field.
     pub(super) fn map<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         self,
         field: u32,
@@ -49,7 +49,7 @@ impl Message {
         })
     }
 
-    /// The bytes.
+    /// Returns the encoded message.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.0
     }

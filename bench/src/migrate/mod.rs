@@ -1,9 +1,12 @@
-//! A running etcd cluster becomes one of Quorate, and etcd again, one member at a time, while clients use it.
+//! Migration test: moves a live cluster from etcd to Quorate and back, one member at a time, under
+//! load.
 //!
-//! A member of the other kind joins as a learner, is promoted, gets the leadership if the leaving member has it, and the
-//! old one is removed. At every step all members agree on HashKV; in the end the history is judged.
+//! For each member, a replacement joins as a learner, is promoted and becomes the leader, and then
+//! the old member is removed. All members must agree on `HashKV` after every step, and the client
+//! history is checked at the end.
 //!
-//! With `--plan` the members stay, and what [`plan`] follows is printed by `quoratectl check migration`.
+//! With `--plan`, members are instead migrated in place, following the output of
+//! `quoratectl check migration` (see [`plan`]).
 
 mod plan;
 
@@ -15,7 +18,7 @@ use crate::fleet::step_runner::{LoadOptions, StepRunner};
 use crate::lifecycle::server;
 use quorate_sim_real::server::Server;
 
-/// What is replaced by what.
+/// Options of the `migrate` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Path to the etcd binary.
@@ -45,7 +48,7 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// Migrates there and back; `true` if everything holds.
+/// Migrates to Quorate and back. Returns `true` if there was no violation.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     if let Some(quoratectl) = &options.plan {
         return plan::follow(options, quoratectl).await;
@@ -60,7 +63,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     runner.finish().await
 }
 
-/// Replaces every member by one of a server, the leader among them.
+/// Replaces every member, including the leader, with a new member that runs `replacement`.
 async fn replace_all(
     runner: &mut StepRunner,
     replacement: &Server,

@@ -1,7 +1,7 @@
-//! Follows the plan of `quoratectl check migration` to the letter, there and back, under load.
+//! Executes the plan from `quoratectl check migration` under load, and then its rollback.
 //!
-//! Commands run as they are printed; only the programs that they name are looked up. The plan is asked for once, as an
-//! operator would, so that the way back is the one that was promised before the move.
+//! Commands run exactly as printed, except that binary names are resolved to paths. The rollback
+//! steps come from the plan printed before the migration, as they would for an operator.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -13,7 +13,7 @@ use crate::fleet::step_runner::StepRunner;
 use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
-/// What `check migration -w json` prints, as far as it is needed here.
+/// The fields of `check migration -w json` that this test uses.
 #[derive(Debug, Deserialize)]
 struct Report {
     ready: bool,
@@ -39,20 +39,20 @@ enum Action {
     Start,
 }
 
-/// Where programs are that a plan names.
+/// Runs the commands of a plan, resolving binary names to paths.
 struct CommandRunner {
     binaries: Vec<(String, PathBuf)>,
-    /// Where commands run, and leave their files.
+    /// The working directory of the commands, which holds any files that they create.
     directory: tempfile::TempDir,
 }
 
-/// Reads `NAME=PATH`.
+/// Parses a `NAME=PATH` argument.
 pub(super) fn parse_binary_arg(text: &str) -> Result<(String, PathBuf), String> {
     let (name, path) = text.split_once('=').ok_or("expected NAME=PATH")?;
     Ok((name.to_owned(), PathBuf::from(path)))
 }
 
-/// Moves an etcd cluster there and back; `true` if everything holds.
+/// Migrates an etcd cluster to Quorate and rolls it back. Returns `true` if there was no violation.
 pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool, String> {
     let mut known = options.program.clone();
     known.push(("quorate".to_owned(), options.server.clone()));
@@ -81,7 +81,8 @@ pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool,
     runner.finish().await
 }
 
-/// What belongs to the exchange of one member is one step of the trial.
+/// Executes the steps of a plan. Stopping a member, starting it and the command that follows are
+/// measured as one step.
 async fn execute(
     runner: &mut StepRunner,
     commands: &CommandRunner,
@@ -95,7 +96,7 @@ async fn execute(
                 format!("{direction}: {} runs {}", start.member, binary.display())
             }
             [step, ..] => format!("{direction}: {}", step.label()),
-            [] => unreachable!("chunks hold something"),
+            [] => unreachable!("chunks are never empty"),
         };
         runner
             .step(&title, async |runner| {
@@ -110,7 +111,8 @@ async fn execute(
 }
 
 impl Step {
-    /// What is asked of `quoratectl`, without addresses.
+    /// Returns the step's `quoratectl` subcommand and its arguments, without the leading flags and
+    /// endpoints.
     fn label(&self) -> String {
         let arguments = self.command.iter().skip(1);
         let arguments =
@@ -130,7 +132,8 @@ impl CommandRunner {
             "migration",
         ];
         let command = command.into_iter().chain(["-w", "json"]).map(str::to_owned);
-        // Its exit status says whether something is in the way; the output says what.
+        // Ignore the exit status, which only signals that the migration is blocked. The JSON output
+        // has the details.
         let output = self.run(command.collect()).await?;
         serde_json::from_slice(&output.stdout).map_err(|error| format!("{error}: {output:?}"))
     }
@@ -154,7 +157,8 @@ impl CommandRunner {
         }
     }
 
-    /// Runs a command that must succeed and show what it should, for each endpoint.
+    /// Runs a step's command. It must succeed and print the expected text, if any, at least once
+    /// per endpoint.
     async fn run_and_check(&self, step: &Step) -> Result<(), String> {
         let output = self.run(step.command.clone()).await?;
         let text = String::from_utf8_lossy(&output.stdout);
@@ -178,13 +182,14 @@ impl CommandRunner {
             .ok_or("a step of the plan has no command")?;
         let mut process = Command::new(self.resolve(binary));
         process.args(arguments).current_dir(self.directory.path());
-        // The clients go on meanwhile.
+        // Use a blocking thread, so the clients on this runtime keep running.
         let output = tokio::task::spawn_blocking(move || process.output()).await;
         let output = output.map_err(|error| error.to_string())?;
         output.map_err(|error| format!("{binary}: {error}"))
     }
 
-    /// A program by the name that a plan gives it: that of a known one, or its path.
+    /// Resolves a binary name from the plan to an absolute path. An unknown name is treated as a
+    /// path.
     fn resolve(&self, name: &str) -> PathBuf {
         let mut known = self.binaries.iter();
         let found = known.find(|(known, _)| known == name);

@@ -1,4 +1,4 @@
-//! What keeps a server busy: each load goes through all data.
+//! Background work for the `pauses` benchmark. Each kind processes the whole store.
 
 use std::path::Path;
 use std::thread;
@@ -15,17 +15,17 @@ use crate::http2::{Connection, EventKind};
 use crate::memory::objects::Objects;
 use crate::scheduling::lower_priority;
 
-/// How long each may take.
+/// The timeout for one kind of background work.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Beside nothing else.
+/// The duration of the measurement without background work.
 const IDLE_DURATION: Duration = Duration::from_secs(3);
-/// What fills a message of the client.
+/// The target size of a transaction, just below the `http2` client's message size limit.
 const TXN_BYTES: usize = 30_000;
-/// The usual limit of servers.
+/// The servers' default limit on operations per transaction.
 const TXN_PUTS_MAX: usize = 128;
-/// Open at once while the store is filled.
+/// The number of concurrent transactions while the store is loaded.
 const TXNS_IN_FLIGHT: usize = 16;
-/// Values to choose from: making each anew would take more than sending it.
+/// The number of prebuilt values. Generating a value for each put would cost more than sending it.
 const VALUE_POOL_SIZE: usize = 64;
 const OBJECTS: Objects = Objects { seed: 1 };
 
@@ -50,7 +50,7 @@ pub(super) enum BackgroundWork {
 }
 
 impl BackgroundWork {
-    /// Those that were asked for, or all.
+    /// Returns the kinds of work listed in `only`, or all kinds if it is empty.
     pub(super) fn selected(only: &[Self]) -> impl Iterator<Item = Self> {
         let all = Self::value_variants().iter().copied();
         all.filter(move |work| only.is_empty() || only.contains(work))
@@ -70,7 +70,7 @@ impl BackgroundWork {
     }
 }
 
-/// A server under load, and what it was started with.
+/// A running server, with the settings needed to start another member.
 pub(super) struct ServerUnderTest<'a> {
     pub(super) binary: &'a Path,
     pub(super) directory: &'a Path,
@@ -94,7 +94,8 @@ impl ServerUnderTest<'_> {
         Ok(())
     }
 
-    /// Writes each key twice, many in a transaction.
+    /// Loads the store in batched transactions. Every key is written twice, so half of the data is
+    /// history.
     pub(super) fn fill(&self, gigabytes: f64, value_bytes: usize) -> Result<(), String> {
         let keys = (gigabytes * 1e9 / 2.0 / value_bytes as f64) as usize;
         let puts_per_txn = (TXN_BYTES / (value_bytes + 64)).clamp(1, TXN_PUTS_MAX);
@@ -179,7 +180,8 @@ impl ServerUnderTest<'_> {
         }
     }
 
-    /// A learner joins until it has what is there now; then it is removed.
+    /// Adds a learner, waits until it reaches the current revision, and removes it from the
+    /// cluster.
     fn join(&mut self) -> Result<(), String> {
         let revision_now = revision(&self.address, false)?;
         let peer_url = format!("http://127.0.0.1:{}", free_ports(1)?[0]);
@@ -192,12 +194,18 @@ impl ServerUnderTest<'_> {
         std::fs::create_dir_all(&directory).map_err(error_text)?;
         let cluster = &mut self.cluster;
         let index = cluster.add_member(self.binary, &directory, &peer_url, self.flags)?;
-        // It stands for another machine: its threads are not to take the cores from the member that is measured.
+        // The learner stands for another machine, so it runs at low priority and does not take CPU
+        // time from the measured member.
         let start = || lower_priority().and_then(|()| cluster.start(index));
-        thread::scope(|scope| scope.spawn(start).join().expect("no panic"))?;
+        thread::scope(|scope| {
+            scope
+                .spawn(start)
+                .join()
+                .expect("the starting thread does not panic")
+        })?;
         let url = cluster.client_urls().remove(index);
         let started = Instant::now();
-        // Learners answer nothing but what may be old.
+        // Learners serve only serializable reads.
         while revision(url.trim_start_matches("http://"), true).unwrap_or(0) < revision_now {
             if let Some((_, log)) = cluster.exited_member() {
                 return Err(format!("a member exited:\n{log}"));
@@ -212,7 +220,7 @@ impl ServerUnderTest<'_> {
         call_and_discard(&self.address, "Cluster/MemberRemove", &remove)
     }
 
-    /// Removes what a load has left, when nothing is measured.
+    /// Kills the learner and deletes its data, if one was added. Call this between measurements.
     pub(super) fn clean(&mut self) -> Result<(), String> {
         if self.cluster.size() > 1 {
             self.cluster.remove_last_member();
@@ -238,7 +246,7 @@ fn revision(address: &str, serializable: bool) -> Result<i64, String> {
     Ok(last_message.header.unwrap_or_default().revision)
 }
 
-/// A call whose answer is read and not kept.
+/// Sends a request, then reads and discards the response.
 fn call_and_discard(address: &str, method: &str, request: &impl Message) -> Result<(), String> {
     last_message(address, method, request, false).map(drop)
 }
@@ -252,7 +260,8 @@ fn unary<Response: Message + Default>(
     Response::decode(message).map_err(|error| format!("{method}: {error}"))
 }
 
-/// The last message of an answer, empty unless it is to be kept.
+/// Sends a request and returns the last response message, which is empty unless `keeps_messages` is
+/// set.
 fn last_message(
     address: &str,
     method: &str,
@@ -280,7 +289,9 @@ fn last_message(
 }
 
 fn encode(request: &impl Message, out: &mut Vec<u8>) {
-    request.encode(out).expect("a buffer grows");
+    request
+        .encode(out)
+        .expect("encoding into a Vec cannot fail");
 }
 
 fn error_text(error: std::io::Error) -> String {

@@ -1,11 +1,11 @@
-//! How long the log's syncs took, by the server's own metrics.
+//! Reads the WAL fsync latency histogram from the server's Prometheus metrics.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 const BUCKET: &str = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"";
 
-/// How many syncs took at most so long, by the text of the limit.
+/// Cumulative histogram buckets, as (`le` label in seconds, number of fsyncs).
 pub(super) struct FsyncHistogram(Vec<(String, u64)>);
 
 impl FsyncHistogram {
@@ -28,7 +28,7 @@ impl FsyncHistogram {
         Self(buckets.collect())
     }
 
-    /// Those that came after others.
+    /// Subtracts an earlier scrape, which leaves the fsyncs between the two.
     pub(super) fn since(mut self, before: &Self) -> Self {
         for ((_, count), (_, before)) in self.0.iter_mut().zip(&before.0) {
             *count -= before;
@@ -36,7 +36,7 @@ impl FsyncHistogram {
         self
     }
 
-    /// The range that the longest one is in, in milliseconds.
+    /// Formats the bounds, in milliseconds, of the bucket that holds the slowest fsync.
     pub(super) fn slowest_bucket(&self) -> String {
         let all = self.0.last().map_or(0, |(_, count)| *count);
         let index = self.0.iter().position(|(_, count)| *count == all);

@@ -1,13 +1,15 @@
-//! The longest wait of a put while the server is busy with all that it holds.
+//! The `pauses` benchmark: measures worst-case put latency while the server scans or rewrites all
+//! of its data.
 //!
 //! ```text
-//!   puts at fixed times   ──────────────────────────────────────────────►  each counts from when it was due
-//!   beside them           rest │ list │ HashKV │ .. │ compaction           one load at a time
+//!   puts at a fixed rate   ──────────────────────────────────────►  latency from scheduled time
+//!   background work        none │ list │ HashKV │ .. │ compaction   one kind at a time
 //! ```
 //!
-//! Servers and clients share the machine; only the thread of the puts goes before all others. A put waits for a sync of
-//! the log at least: the longest sync is shown beside it, and without syncs what is left are the server's own delays.
-//! The last columns show how long the whole machine stood still, and the longest wait without that.
+//! Servers and clients share the machine, and only the thread that sends puts has raised priority.
+//! Every put waits for a WAL fsync, so the table also shows the slowest fsync, and `--no-sync`
+//! isolates the server's own latency. The last columns show system-wide stalls and the maximum
+//! latency excluding them.
 
 mod background;
 mod fsyncs;
@@ -28,10 +30,11 @@ use background::{BackgroundWork, ServerUnderTest};
 use fsyncs::FsyncHistogram;
 use puts::LatencyStats;
 
-/// Puts go on for this long before a load begins: by then what the last one has left behind has ended.
+/// Puts run for this long before background work starts, so the effects of the previous work have
+/// subsided.
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// Which servers, with how much data.
+/// Options of the `pauses` subcommand.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Server binary to measure.
@@ -67,7 +70,7 @@ fn gigabytes(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Measures one server after the other and prints.
+/// Measures each server in turn and prints the results.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     println!(
@@ -117,8 +120,12 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
             thread::sleep(WARM_UP);
             let result = run_background_work(&mut server, work);
             is_done.store(true, Ordering::Relaxed);
-            let stalls = watching.join().expect("no panic");
-            (result, putting.join().expect("no panic"), stalls)
+            let stalls = watching.join().expect("the stall detector does not panic");
+            (
+                result,
+                putting.join().expect("the put thread does not panic"),
+                stalls,
+            )
         });
         let ((time, fsyncs), puts) = (result?, puts?);
         server.clean()?;
@@ -139,7 +146,8 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
     Ok(())
 }
 
-/// When a load ran, and the syncs meanwhile.
+/// Runs one kind of background work. Returns the interval in which it ran and the WAL fsyncs during
+/// that interval.
 fn run_background_work(
     server: &mut ServerUnderTest<'_>,
     work: BackgroundWork,

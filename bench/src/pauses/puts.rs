@@ -1,4 +1,4 @@
-//! Puts that leave at fixed times, whatever the server does, and what they waited.
+//! Sends puts at a fixed rate (open loop), and measures their latency from the scheduled send time.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -13,15 +13,16 @@ use crate::http2::{Connection, EventKind};
 use crate::scheduling::raise_priority;
 use crate::stalls::Stalls;
 
-/// They are written in turn.
+/// The number of keys, which are written round-robin.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
-/// Calls that are open at once: fewer than any server refuses. Those that are due wait for their turn, and that counts.
+/// The limit on concurrent puts, below any server's stream limit. Time spent waiting for a free
+/// slot counts as latency.
 const IN_FLIGHT_MAX: usize = 10_000;
-/// What is a long wait.
+/// A put with a higher latency counts as slow.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(20);
 
-/// A put that was answered.
+/// The timestamps and outcome of a completed put.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Put {
     due: Instant,
@@ -30,22 +31,22 @@ pub(super) struct Put {
     is_rejected: bool,
 }
 
-/// What puts waited.
+/// Latency statistics of a set of puts.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LatencyStats {
     pub(super) max: Duration,
-    /// The same, if the time does not count in which the machine stood still.
+    /// The maximum latency after subtracting system-wide stalls.
     pub(super) max_excluding_stalls: Duration,
-    /// How many waited for more than 20 ms.
+    /// The number of puts slower than [`SLOW_THRESHOLD`].
     pub(super) slow: usize,
-    /// How many were not even taken.
+    /// The number of puts that the server rejected.
     pub(super) rejected: usize,
-    /// The most that the client itself was late with one that it could have sent.
+    /// The longest delay between a put's scheduled time and the time that the client sent it.
     pub(super) max_client_lag: Duration,
 }
 
 impl LatencyStats {
-    /// Of puts that were under way in this time.
+    /// Computes the statistics of the puts that overlap the interval `time`.
     pub(super) fn during(puts: &[Put], time: &Range<Instant>, stalls: &Stalls) -> Self {
         let mut stats = Self {
             max: Duration::ZERO,
@@ -76,7 +77,8 @@ struct PendingPut {
     has_message: bool,
 }
 
-/// Puts so many in each second until it is over, and waits for the last answers.
+/// Sends `per_second` puts per second until `is_done` is set, then waits for the remaining
+/// responses.
 pub(super) fn put_at_fixed_rate(
     address: &str,
     per_second: u32,
@@ -101,7 +103,9 @@ pub(super) fn put_at_fixed_rate(
                 value: value.clone(),
                 ..Default::default()
             };
-            let stream = connection.call(&method, |out| put.encode(out).expect("a buffer grows"));
+            let stream = connection.call(&method, |out| {
+                put.encode(out).expect("encoding into a Vec cannot fail")
+            });
             let put = PendingPut {
                 due,
                 sent: now,

@@ -1,4 +1,5 @@
-//! The judgement: members agree, nothing that was acknowledged is lost, and what clients saw is linearizable.
+//! Checks a finished run: the members agree, no acknowledged write is lost, and the client history
+//! is linearizable.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,15 +15,19 @@ use super::load::{self, HistoryRecorder};
 use super::{WriteHistory, WriteLog, watch_from, writes_from_events};
 use quorate_sim_real::retry::{WAIT_TIMEOUT, until};
 
-/// Compares members with each other and with the log that was kept meanwhile, and has the history judged. All clients
-/// have ended. Without a log the members must still know everything.
+/// Runs all checks, and returns a summary or the first violation. All clients must have stopped.
+///
+/// Each member's write history is compared with `write_log`. Without a `write_log`, the first
+/// member's history is the reference, so the store must not have been compacted. The client history
+/// is saved to `file`, if given.
 pub(crate) async fn check(
     urls: &[String],
     recorder: &HistoryRecorder,
     write_log: Option<&mut WriteLog>,
     file: Option<&Path>,
 ) -> Result<String, String> {
-    // What each member shows in the end is part of the history, and so is a last write, up to which they are compared.
+    // Add a final write, and a read of all keys from each member, to the history. Members are
+    // compared at the revision of that write.
     let mut revision = 0;
     for url in urls {
         let mut member = load::connect(url)?;
@@ -30,11 +35,19 @@ pub(crate) async fn check(
             let end = load::final_write(recorder, &mut member).await;
             let end = end.map_err(|status| format!("{url}: {status}"))?;
             revision = end.answer.as_ref().map_or(0, |response| response.revision);
-            recorder.history.lock().expect("no panic").push(end);
+            recorder
+                .history
+                .lock()
+                .expect("the lock is not poisoned")
+                .push(end);
         }
         let all = load::read_all(recorder, &mut member).await;
         let all = all.map_err(|status| format!("{url}: {status}"))?;
-        recorder.history.lock().expect("no panic").push(all);
+        recorder
+            .history
+            .lock()
+            .expect("the lock is not poisoned")
+            .push(all);
     }
     let agreed = check_hashes_agree(urls, revision).await?;
     let log = match write_log {
@@ -54,7 +67,7 @@ pub(crate) async fn check(
         }
     }
     let history = History(std::mem::take(
-        &mut *recorder.history.lock().expect("no panic"),
+        &mut *recorder.history.lock().expect("the lock is not poisoned"),
     ));
     if let Some(file) = file {
         let lines: String = history
@@ -98,15 +111,16 @@ fn check_linearizability(history: &History) -> Result<String, String> {
     ))
 }
 
-/// What members agree on.
+/// A member's `HashKV` result, which must be the same on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Agreed {
     pub(crate) hash: u32,
-    /// Revisions up to here are gone.
+    /// The compaction revision.
     pub(crate) compacted: i64,
 }
 
-/// Waits until all members have a revision, and have compacted alike; then their hashes must be equal.
+/// Waits until all members have reached `revision` and have the same compaction revision, then
+/// checks that their hashes are equal.
 pub(crate) async fn check_hashes_agree(urls: &[String], revision: i64) -> Result<Agreed, String> {
     let label = format!("requesting HashKV from all members at revision {revision}");
     let all = until(&label, async || {
@@ -133,7 +147,9 @@ pub(crate) async fn check_hashes_agree(urls: &[String], revision: i64) -> Result
     Ok(all[0])
 }
 
-/// What the judge cannot know, since it sees no log: each value was written once at most, and an answered put where it was said.
+/// Checks the client history against the write history, which the linearizability checker does not
+/// see. Each value must be written at most once, and every put with a response must appear at the
+/// reported revision, or not at all if its comparison failed.
 fn check_write_history(history: &[Operation], log: &WriteHistory) -> Result<(), String> {
     let puts = log.iter().filter(|(_, _, value)| !value.is_empty());
     let mut at: BTreeMap<&str, i64> = BTreeMap::new();
@@ -164,7 +180,8 @@ fn check_write_history(history: &[Operation], log: &WriteHistory) -> Result<(), 
     Ok(())
 }
 
-/// What a member's watch shows between two revisions, both included; something was written at the last one.
+/// Watches a member to read its writes from revision `from` through `until`. There must be a write
+/// at `until`, or the watch times out.
 async fn read_write_history(url: &str, from: i64, until: i64) -> Result<WriteHistory, String> {
     let mut client: WatchClient<Channel> = WatchClient::connect(url.to_string())
         .await

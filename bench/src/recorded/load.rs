@@ -1,4 +1,5 @@
-//! Clients that write and read a few keys and record what they saw.
+//! Clients that read and write a few keys and record every operation for the linearizability
+//! checker.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,19 +18,18 @@ use rand::{RngExt, SeedableRng};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a client waits for an answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How many keys there are.
+/// The number of keys that the clients use.
 const KEYS: usize = 8;
 
-/// What all clients share.
+/// The history and counters that all clients of a run share.
 pub(crate) struct HistoryRecorder {
     started: Instant,
     pub(crate) history: Mutex<Vec<Operation>>,
     pub(crate) downtime: Mutex<DowntimeTracker>,
-    /// Requests that the server refused.
+    /// The number of requests that the server definitely rejected.
     pub(crate) rejected: AtomicU64,
-    /// Requests whose outcome is unknown.
+    /// The number of requests whose outcome is unknown, such as timeouts.
     pub(crate) unknown: AtomicU64,
 }
 
@@ -46,10 +46,12 @@ impl HistoryRecorder {
     }
 
     pub(crate) fn now_ns(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_nanos()).expect("a short run")
+        u64::try_from(self.started.elapsed().as_nanos())
+            .expect("the elapsed nanoseconds fit in a u64")
     }
 
-    /// Counts a request without an answer.
+    /// Counts a failed request as rejected or unknown. An `error` of `None` means a client-side
+    /// timeout.
     fn count_error(&self, error: Option<&Status>) {
         let is_rejected = error.is_some_and(|status| {
             status.message().starts_with("etcdserver: ") && !status.message().contains("timed out")
@@ -63,7 +65,7 @@ impl HistoryRecorder {
     }
 }
 
-/// The longest time in which no client had a value written.
+/// Tracks write downtime: the longest interval without an acknowledged put.
 pub(crate) struct DowntimeTracker {
     write_count: u64,
     last: Instant,
@@ -79,38 +81,38 @@ impl DowntimeTracker {
         }
     }
 
-    /// A write was acknowledged.
+    /// Records an acknowledged put.
     fn on_write(&mut self, now: Instant) {
         self.write_count += 1;
         self.longest = self.longest.max(now.saturating_duration_since(self.last));
         self.last = self.last.max(now);
     }
 
-    /// How many writes were acknowledged so far.
+    /// Returns the number of acknowledged puts so far.
     pub(crate) fn write_count(&self) -> u64 {
         self.write_count
     }
 
-    /// The longest time without a write since this was asked last. What is under way counts as far as it has come, and
-    /// goes on counting from its beginning.
+    /// Returns the longest downtime since the previous call, and resets it. Ongoing downtime counts
+    /// up to `now`, and counts again, from its start, in the next call.
     pub(crate) fn take_longest(&mut self, now: Instant) -> Duration {
         let ongoing = now.saturating_duration_since(self.last);
         std::mem::take(&mut self.longest).max(ongoing)
     }
 }
 
-/// How a client works.
+/// The settings of one client.
 pub(crate) struct ClientConfig {
-    /// Makes its values its own.
+    /// The client's ID, which makes its values unique.
     pub(crate) number: usize,
     pub(crate) seed: u64,
-    /// It rests this long after each operation.
+    /// The delay after each operation.
     pub(crate) think_time: Duration,
-    /// It ends when this is set.
+    /// The flag that stops the client.
     pub(crate) is_done: Arc<AtomicBool>,
 }
 
-/// Connections that come and go with the members.
+/// Creates a client that connects lazily and reconnects after the member restarts.
 pub(crate) fn connect(url: &str) -> Result<KvClient<Channel>, String> {
     let endpoint =
         Endpoint::from_shared(url.to_string()).map_err(|error| format!("{url}: {error}"))?;
@@ -121,7 +123,8 @@ pub(crate) fn connect(url: &str) -> Result<KvClient<Channel>, String> {
     ))
 }
 
-/// One client: one operation at a time, until told to end.
+/// Runs one client, which sends one operation at a time to a random member until `config.is_done`
+/// is set.
 pub(crate) async fn client(
     recorder: Arc<HistoryRecorder>,
     config: ClientConfig,
@@ -151,7 +154,7 @@ pub(crate) async fn client(
             Ok(Ok(result)) => {
                 let result = OperationResponse { ended_ns, ..result };
                 if matches!(result.results[..], [StepResult::Put]) {
-                    let mut downtime = recorder.downtime.lock().expect("no panic");
+                    let mut downtime = recorder.downtime.lock().expect("the lock is not poisoned");
                     downtime.on_write(Instant::now());
                 }
                 mod_revisions[key_index] = observed_mod_revision(&operation, &result, key_index)
@@ -168,7 +171,11 @@ pub(crate) async fn client(
                 true
             }
         };
-        recorder.history.lock().expect("no panic").push(operation);
+        recorder
+            .history
+            .lock()
+            .expect("the lock is not poisoned")
+            .push(operation);
         if is_unknown {
             tokio::time::sleep(Duration::from_millis(20)).await;
         } else if !config.think_time.is_zero() {
@@ -181,7 +188,7 @@ fn name(key_index: usize) -> String {
     format!("key{key_index}")
 }
 
-/// Puts, swaps, deletions and reads, of one key or of all.
+/// Samples a put, compare-and-swap, delete, get, or range read of all keys.
 fn random_operation(
     random: &mut SmallRng,
     client: u64,
@@ -205,7 +212,7 @@ fn random_operation(
     }
 }
 
-/// All keys that are judged.
+/// Returns the key range that the checker covers.
 pub(super) fn all_keys() -> Keys {
     Keys {
         key: name(0),
@@ -213,7 +220,7 @@ pub(super) fn all_keys() -> Keys {
     }
 }
 
-/// Everything, as one member has it.
+/// Reads all checked keys from one member, and returns the read as a history operation.
 pub(crate) async fn read_all(
     recorder: &HistoryRecorder,
     member: &mut KvClient<Channel>,
@@ -225,7 +232,7 @@ pub(crate) async fn read_all(
     Ok(operation)
 }
 
-/// The last write of all.
+/// Performs the last write of a run, and returns it as a history operation.
 pub(super) async fn final_write(
     recorder: &HistoryRecorder,
     member: &mut KvClient<Channel>,
@@ -237,7 +244,8 @@ pub(super) async fn final_write(
     Ok(operation)
 }
 
-/// The mod revision that an answer tells of a key.
+/// Returns the key's mod revision as implied by a response (0 if the key does not exist), or `None`
+/// if the response does not reveal it.
 fn observed_mod_revision(
     operation: &Operation,
     result: &OperationResponse,
@@ -259,7 +267,7 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Sends an operation; the time of the answer is the caller's.
+/// Sends an operation and converts its response. The caller must set `ended_ns`.
 async fn execute(
     member: &mut KvClient<Channel>,
     operation: &Operation,
@@ -321,7 +329,7 @@ async fn compare_and_swap(
 ) -> Result<OperationResponse, Status> {
     let compares = operation.compares.iter().map(|compare| {
         let CompareCondition::ModRevision(expected) = compare.is else {
-            unreachable!("revisions are compared here")
+            unreachable!("clients compare only mod revisions")
         };
         pb::Compare {
             result: pb::compare::CompareResult::Equal as i32,
@@ -345,7 +353,8 @@ async fn compare_and_swap(
     let response = member.txn(txn).await?.into_inner();
     let results = response.responses.iter().map(|part| match part.response {
         Some(response_op::Response::ResponsePut(_)) => StepResult::Put,
-        // Nothing else was asked for: an answer that fits no question.
+        // The transaction holds only puts, so record any other response as an impossible result
+        // that the checker rejects.
         _ => StepResult::Deleted(-1),
     });
     Ok(OperationResponse {

@@ -1,8 +1,9 @@
-//! Load whose clients record what they saw, and the judgement of it: linearizable, nothing lost, all members alike.
+//! A workload that records its client history, and a checker for linearizability, lost writes and
+//! diverged members.
 //!
 //! ```text
-//!   load: clients ──operations──► history ─┐
-//!   tail: one watch ──events────► log ─────┴─► judge, with what each member shows in the end
+//!   load:      clients ───operations──► client history ─┐
+//!   write_log: one watch ──events─────► write history ──┴─► check, with members' final state
 //! ```
 
 pub(crate) mod check;
@@ -16,10 +17,11 @@ pub(crate) use check::check;
 pub(crate) use load::{ClientConfig, HistoryRecorder, client, connect};
 pub(crate) use write_log::WriteLog;
 
-/// What the store says was written to the judged keys, in order: revision, key, value; no value for a deletion.
+/// The writes to the checked keys as a watch reports them, in order: (revision, key, value). A
+/// deletion has an empty value.
 pub(crate) type WriteHistory = Vec<(i64, String, String)>;
 
-/// A watch of all judged keys from a revision on.
+/// Builds a request that watches all checked keys from `revision`.
 fn watch_from(revision: i64) -> pb::WatchRequest {
     let keys = load::all_keys();
     let create = pb::WatchCreateRequest {
@@ -33,7 +35,7 @@ fn watch_from(revision: i64) -> pb::WatchRequest {
     }
 }
 
-/// What the events of a watch say was written.
+/// Converts watch events to [`WriteHistory`] entries.
 fn writes_from_events(events: Vec<mvccpb::Event>) -> impl Iterator<Item = (i64, String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     events

@@ -1,7 +1,9 @@
-//! Follows everything that is written to the judged keys while it happens, so that it is still known after compactions.
+//! Records every write to the checked keys through a live watch, so the write history survives
+//! compactions.
 //!
-//! The watch goes from member to member when one does not answer. It asks for its progress all the time, since a
-//! compaction may only take what it has seen.
+//! The watch fails over to the next member when its member stops responding. It requests progress
+//! notifications continually, because the test may compact only revisions that the watch has
+//! passed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,12 +17,12 @@ use tonic::transport::Endpoint;
 
 use super::{WriteHistory, watch_from, writes_from_events};
 
-/// How often it asks how far it is.
+/// The interval between progress requests, and between connection attempts.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// A member that says nothing for this long is left.
+/// The watch fails over if its member sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A watch over all judged keys that outlives members.
+/// A log of all writes to the checked keys, fed by a watch that fails over between members.
 pub(crate) struct WriteLog {
     members: Arc<Mutex<Vec<String>>>,
     writes: Arc<Mutex<WriteHistory>>,
@@ -29,7 +31,8 @@ pub(crate) struct WriteLog {
 }
 
 impl WriteLog {
-    /// Follows from the first revision on, by the members of the list, which may change.
+    /// Starts watching from revision 1. `members` holds the client URLs to use, and may change at
+    /// any time.
     pub(crate) fn start(members: Arc<Mutex<Vec<String>>>) -> Self {
         let writes = Arc::new(Mutex::new(WriteHistory::new()));
         let (sender, revision_seen) = watch::channel(0);
@@ -42,7 +45,7 @@ impl WriteLog {
         }
     }
 
-    /// Waits until everything up to a revision is known.
+    /// Waits until all writes up to `revision` are recorded.
     pub(crate) async fn wait_for_revision(&mut self, revision: i64) -> Result<(), String> {
         let wait = self
             .revision_seen
@@ -52,14 +55,14 @@ impl WriteLog {
             Ok(Err(_)) => Err("the watch that records all writes has stopped".into()),
             Err(_) => Err(format!(
                 "the watch that records all writes did not reach revision {revision} on any of {:?}",
-                self.members.lock().expect("no panic")
+                self.members.lock().expect("the lock is not poisoned")
             )),
         }
     }
 
-    /// What was written up to a revision, which has been reached.
+    /// Returns the writes up to `revision`. Call [`WriteLog::wait_for_revision`] first.
     pub(crate) fn writes_until(&self, revision: i64) -> WriteHistory {
-        let writes = self.writes.lock().expect("no panic");
+        let writes = self.writes.lock().expect("the lock is not poisoned");
         let until = writes.iter().take_while(|(at, ..)| *at <= revision);
         until.cloned().collect()
     }
@@ -78,19 +81,25 @@ async fn follow(
 ) {
     for attempt in 0.. {
         let url = {
-            let members = members.lock().expect("no panic");
+            let members = members.lock().expect("the lock is not poisoned");
             (!members.is_empty()).then(|| members[attempt % members.len()].clone())
         };
         if let Some(url) = url {
-            // How it ended does not matter: the next member goes on from what was seen.
-            let is_listed = || members.lock().expect("no panic").contains(&url);
+            // Ignore errors, because the watch on the next member resumes after the last revision
+            // seen.
+            let is_listed = || {
+                members
+                    .lock()
+                    .expect("the lock is not poisoned")
+                    .contains(&url)
+            };
             let _ = follow_member(&url, is_listed, &writes, &revision_seen).await;
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
 
-/// Follows one member as long as it speaks and is listed.
+/// Records writes from one member until it fails, times out or leaves the member list.
 async fn follow_member(
     url: &str,
     is_listed: impl Fn() -> bool,
@@ -131,9 +140,10 @@ async fn follow_member(
         let is_progress = response.events.is_empty();
         let mut last = if is_progress { revision } else { 0 };
         {
-            let mut writes = writes.lock().expect("no panic");
+            let mut writes = writes.lock().expect("the lock is not poisoned");
             for row in writes_from_events(response.events) {
-                // A progress report before its events would be a broken promise; what it hid is found to be missing.
+                // Drop events that a progress notification already covered. Such events violate the
+                // watch guarantees, and the checker reports them as missing.
                 if row.0 > *revision_seen.borrow() {
                     last = last.max(row.0);
                     writes.push(row);
@@ -147,7 +157,7 @@ async fn follow_member(
     Ok(())
 }
 
-/// Asks for the progress of the watch when it is time.
+/// Waits for the next timer tick, then requests a progress notification.
 async fn request_progress(
     progress_timer: &mut tokio::time::Interval,
     requests: &tokio::sync::mpsc::Sender<pb::WatchRequest>,

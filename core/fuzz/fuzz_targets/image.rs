@@ -1,4 +1,6 @@
-//! `cargo +nightly fuzz run image fuzz/corpus/image fuzz/seeds/image`: see `targets.rs`.
+//! Fuzzes the checkpoint reader (see `targets.rs`). Run it with:
+//!
+//! `cargo +nightly fuzz run image fuzz/corpus/image fuzz/seeds/image`
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,4 +1,6 @@
-//! `cargo +nightly fuzz run raft_entry fuzz/corpus/raft_entry fuzz/seeds/raft_entry`: see `targets.rs`.
+//! Fuzzes the decoding of Raft entries and messages (see `targets.rs`). Run it with:
+//!
+//! `cargo +nightly fuzz run raft_entry fuzz/corpus/raft_entry fuzz/seeds/raft_entry`
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,4 +1,6 @@
-//! `cargo +nightly fuzz run wal_recover fuzz/corpus/wal_recover fuzz/seeds/wal_recover`: see `targets.rs`.
+//! Fuzzes WAL recovery (see `targets.rs`). Run it with:
+//!
+//! `cargo +nightly fuzz run wal_recover fuzz/corpus/wal_recover fuzz/seeds/wal_recover`
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,10 +1,12 @@
-//! Apply: the state that the log builds, one entry at a time.
+//! The replicated state machine: applies committed Raft entries one at a time.
 //!
-//! [`State`] is a pure function of the entries applied to it: equal entries make equal states on every member, down
-//! to the bytes of the checkpoint image. Time enters only where it is not replicated (when this member's lessor lets
-//! a lease end), local sizes only in the answer given to a client, never in what is stored.
+//! [`State`] is a deterministic function of the applied entries, so members that apply the same
+//! entries write byte-identical checkpoints. The clock affects only local state (the lessor's
+//! expiration times), and the local database size affects only the response to the client, never
+//! the stored data.
 //!
-//! The order of the checks is etcd's: administrator's rights, corrupt alarm, no-space alarm, permissions, quota, store.
+//! Checks run in etcd's order: admin permission, CORRUPT alarm, NOSPACE alarm, key permissions,
+//! quota, store.
 
 pub mod entry;
 pub mod kv;
@@ -34,48 +36,50 @@ pub use reconcile::{Correction, Reconciliation};
 pub use restore::{ReceivedSnapshot, RecoverError};
 pub(crate) use restore::{load_state, load_state_unchecked};
 
-/// What an entry did, as far as its proposer is concerned.
+/// The result of applying an entry, which is returned to the client that proposed it.
 pub(crate) type ApplyResult = Result<Response, RequestError>;
 
-/// Everything that the log builds.
+/// The replicated state of a member, built by applying the Raft log.
 #[derive(Debug)]
 pub struct State {
-    /// Keys and revisions.
+    /// The MVCC key-value store.
     pub(crate) store: Store,
-    /// Leases.
+    /// The lease table.
     pub(crate) lessor: Lessor,
-    /// Members.
+    /// The cluster's members.
     pub(crate) membership: Membership,
     /// Set while `membership` comes from a file of etcd and has not been reconciled.
     pub(crate) unverified: Option<Box<reconcile::UnverifiedMembership>>,
-    /// The last entry that `membership` reflects, while that is lower than `index`.
+    /// The index of the last entry that `membership` reflects. Set only while it lags behind
+    /// `index`.
     pub(crate) membership_index: Option<Index>,
-    /// (member, alarm type), as etcd's `alarm` bucket holds them.
+    /// Active alarms as (member ID, alarm type), as in etcd's `alarm` bucket.
     pub(crate) alarms: BTreeSet<(u64, i32)>,
-    /// Users, roles and the switch.
+    /// Users, roles and whether authentication is enabled.
     pub(crate) auth: Auth,
-    /// `X.Y.0`, once the leader has decided.
+    /// The cluster version as `X.Y.0`, or `None` until the leader has set it.
     pub(crate) cluster_version: Option<String>,
     /// A downgrade in progress.
     pub(crate) downgrade: Option<Downgrade>,
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub(crate) index: Index,
-    /// Its term.
+    /// The term of the last applied entry.
     pub(crate) term: Term,
 }
 
-/// An entry that this version cannot apply. The member must stop: going on would make it differ from the others.
+/// A Raft entry that this version cannot apply. The member must exit, because skipping the entry
+/// would make its state diverge from the other members.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this version cannot apply the Raft log entry at index {index}: {reason}")]
 pub struct ApplyError {
-    /// The entry.
+    /// The entry's index in the Raft log.
     pub index: u64,
-    /// What is not understood.
+    /// The reason why the entry cannot be applied, and how to recover.
     pub reason: String,
 }
 
 impl State {
-    /// The state before the first entry.
+    /// Creates an empty state, with no entries applied.
     pub fn new(lessor: Lessor) -> Self {
         Self {
             store: Store::new(),
@@ -92,7 +96,7 @@ impl State {
         }
     }
 
-    /// What a checkpoint of this state holds.
+    /// Returns a job that writes the current state as a checkpoint.
     pub(crate) fn checkpoint(&self) -> Job {
         let alarms = self
             .alarms
@@ -116,8 +120,10 @@ impl State {
         Job::new(contents, &self.store.view())
     }
 
-    /// Applies a request; the caller has set [`State::index`] to its entry. `now` starts leases on a leader; the quota
-    /// changes the answer only.
+    /// Applies a request. The caller must first set [`State::index`] to the index of its entry.
+    ///
+    /// On the leader, a new lease's TTL starts at `now`. Exceeding `quota_bytes` changes only the
+    /// response, not the state.
     pub(crate) fn apply(
         &mut self,
         now: Time,
@@ -137,7 +143,8 @@ impl State {
             let reason = entry::unknown_kind(request);
             return Err(entry::apply_error(self.index.0, reason));
         };
-        // Members may differ in size, so being over the quota changes the answer only, never the state.
+        // The database size can differ between members, so a write over the quota is still applied.
+        // Only the response reports NOSPACE.
         Ok(if fits {
             applied
         } else {
@@ -145,7 +152,8 @@ impl State {
         })
     }
 
-    /// Everything that can forbid a request; replicated, so that it is the same on every member.
+    /// Checks the request against permissions and alarms. Both are replicated, so every member
+    /// reaches the same decision.
     fn authorize(&self, request: &pb::InternalRaftRequest) -> Result<(), RequestError> {
         let rules = self.auth.rules();
         if !rules.is_enabled() {
@@ -227,7 +235,8 @@ impl State {
         } else if request.range.is_none() && request.downgrade_version_test.is_none() {
             return None;
         }
-        // A range in the log has no effect, nor has the entry that etcd's own tests write; etcd skips both, too.
+        // A logged range request and `downgrade_version_test`, which only etcd's tests write, are
+        // no-ops, as in etcd.
         Some(Ok(Response::Done))
     }
 
@@ -294,7 +303,8 @@ impl State {
             .any(|&(_, raised)| raised == alarm as i32)
     }
 
-    /// Alarms are replicated, so a refusal because of one is the same on every member.
+    /// Rejects a request that an active CORRUPT or NOSPACE alarm forbids. Alarms are replicated, so
+    /// every member reaches the same decision.
     fn check_alarms(&self, request: &pb::InternalRaftRequest) -> Result<(), RequestError> {
         let writes_keys = request.put.is_some() || request.txn.is_some();
         if self.has_alarm(pb::AlarmType::Corrupt) {
@@ -322,8 +332,8 @@ impl State {
     }
 }
 
-/// The storage follows the cluster's version, so that after a downgrade the earlier version reads it; 3.7 has added
-/// nothing to that of 3.6.
+/// Returns the storage version to record in a checkpoint. It follows the cluster version, so that
+/// etcd 3.6 can read the file after a downgrade. The 3.6 and 3.7 formats are identical.
 fn storage_version(cluster_version: Option<&str>) -> &'static str {
     match cluster_version.and_then(major_minor) {
         Some((3, 6)) => "3.6.0",
@@ -345,7 +355,7 @@ fn quota_cost(request: &pb::InternalRaftRequest) -> u64 {
     }
 }
 
-/// The payload of the request that adds a member at the birth of a cluster, as a log entry.
+/// Returns the first Raft entries of a new cluster: one conf change in term 1 per initial member.
 pub(crate) fn bootstrap_entries(changes: &[raftpb::ConfChange]) -> Vec<raftpb::Entry> {
     (1..)
         .zip(changes)

@@ -31,7 +31,7 @@ use crate::types::{Index, MemberId, Term};
 #[derive(Clone, Debug)]
 pub(crate) struct UnverifiedMembership {
     bucket: Membership,
-    /// Empty if the file has none.
+    /// The file's `confState` key, or empty if the key is missing.
     conf_state: ConfState,
     index: Index,
     term: Term,
@@ -44,17 +44,17 @@ pub(crate) struct UnverifiedMembership {
 pub(crate) struct BaseSnapshot {
     index: Index,
     term: Term,
-    /// Empty at index 0, and if it is unknown.
+    /// The voters and learners at the snapshot. Empty at index 0, or if unknown.
     conf_state: ConfState,
     store: Option<V2Contents>,
 }
 
-/// The membership that Raft's history yields.
+/// The membership rebuilt from the Raft snapshot and the entries after it.
 #[derive(Debug)]
 pub(crate) struct Reconciled {
     pub(crate) membership: Membership,
-    /// The last entry that `membership` reflects. It is lower than the file's consistent index when
-    /// etcd applied entries before its WAL recorded them as committed.
+    /// The index of the last entry that `membership` reflects. It is lower than the file's
+    /// consistent index if etcd applied entries before its WAL recorded them as committed.
     pub(crate) index: Index,
     /// The term of the entry at the file's consistent index, as far as it is known.
     pub(crate) term: Term,
@@ -94,8 +94,8 @@ pub enum Correction {
     Attributes(MemberId),
 }
 
-/// Rebuilds the membership of `stored` from `base` and the `entries` after it, of which those up to
-/// `commit` are known to be committed.
+/// Rebuilds the membership of `stored` by replaying `entries` on top of the snapshot `base`.
+/// Entries up to `commit` are known to be committed.
 pub(crate) fn reconcile(
     stored: &UnverifiedMembership,
     base: &BaseSnapshot,
@@ -109,8 +109,8 @@ pub(crate) fn reconcile(
     if !has_history {
         return stored.without_history();
     }
-    // By the log matching property, one equal term shows that the file was built from these
-    // entries.
+    // By Raft's log matching property, a matching index and term prove that the `db` file was built
+    // from these entries.
     let logged = entries.iter().find(|entry| entry.index == stored.index.0);
     let is_covered = logged.is_some_and(|entry| entry.term == stored.term.0);
     let index = match is_covered {
@@ -123,12 +123,14 @@ pub(crate) fn reconcile(
     applied.iter().for_each(|entry| replay.apply(entry));
     let membership = replay.membership.clone();
     let is_complete = index == stored.index;
-    // A v2 store of 3.6 is generated from the bucket. Only an older one is a second source.
+    // etcd 3.6 generates its v2 store from the `members` bucket, so only the v2 store of an older
+    // version is independent evidence.
     let is_exact = stored.is_legacy && (base.store.is_some() || base.index == Index(0));
     let needs_confirmation = if is_complete {
         !is_exact && applied.iter().any(|entry| conf_change(entry).is_some())
     } else {
-        // A follower catches up from its leader. A sole voter would lead with what it has.
+        // The WAL ends before the `db` file. A follower would catch up from its leader, but a sole
+        // voter would become leader with a possibly outdated membership.
         let last = entries.last().map_or(base.index.0, |entry| entry.index);
         last < stored.index.0 && membership.voters().count() == 1
     };
@@ -142,7 +144,8 @@ pub(crate) fn reconcile(
         )));
     }
 
-    // 3.4 updates the bucket ahead of its consistent index. What later entries explain is no error.
+    // etcd 3.4 updates the `members` bucket ahead of its consistent index, so a difference that
+    // later entries explain is not an error.
     let mut corrections = corrections(&stored.bucket, &membership);
     let is_file_stale = membership != stored.bucket || membership.conf_state() != stored.conf_state;
     if !corrections.is_empty() {
@@ -168,11 +171,13 @@ pub(crate) fn reconcile(
 }
 
 impl UnverifiedMembership {
-    /// Returns `None` for a file that can be trusted: Quorate, or etcd 3.6 or newer, wrote it, and
-    /// its bucket agrees with its `confState`.
+    /// Returns the membership records in `contents`, or `None` if they can be trusted: the file was
+    /// written by Quorate or by etcd 3.6 or newer, and its `members` bucket agrees with
+    /// `confState`.
     pub(crate) fn from_contents(contents: &Contents) -> Option<Self> {
         let removed = contents.members_removed.clone();
-        // An etcd that goes back to a checkpoint of Quorate leaves the storage version as it is.
+        // An older etcd that starts from a Quorate checkpoint keeps its storage version, so the
+        // cluster version is checked as well.
         let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
         let stored = Self {
             bucket: Membership::restore(contents.members.clone(), removed),
@@ -193,8 +198,10 @@ impl UnverifiedMembership {
         self.index
     }
 
-    /// With only the file to go by, the one safe correction is a promotion: it cannot be undone, so
-    /// a voter in `confState` is a voter even if `confState` is old.
+    /// Reconciles from the `db` file alone, when no Raft history is available.
+    ///
+    /// The only safe correction is then a learner's promotion. Promotions cannot be undone, so a
+    /// voter in `confState` is still a voter even if `confState` is outdated.
     fn without_history(&self) -> Result<Reconciled, RecoverError> {
         let mut members: Vec<_> = self.bucket.members().cloned().collect();
         for member in &mut members {
@@ -245,7 +252,7 @@ impl UnverifiedMembership {
 }
 
 impl BaseSnapshot {
-    /// A snapshot of which only the WAL record is known.
+    /// Creates a base from a snapshot record in the WAL, which has no v2 store.
     pub(crate) fn new(index: Index, term: Term, conf_state: &ConfState) -> Self {
         Self {
             index,
@@ -255,7 +262,7 @@ impl BaseSnapshot {
         }
     }
 
-    /// The snapshot in a `.snap` file, or in a leader's message.
+    /// Creates a base from the snapshot in a `.snap` file or in a leader's message.
     pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Self {
         let metadata = &snapshot.metadata;
         let (index, term) = (Index(metadata.index), Term(metadata.term));
@@ -276,8 +283,8 @@ struct MembershipReplay<'a> {
 }
 
 impl<'a> MembershipReplay<'a> {
-    /// Raft's configuration decides who is a member and who votes. The stores only supply
-    /// addresses.
+    /// Starts a replay at `base`. The Raft configuration determines the members and voters; the v2
+    /// store and the `members` bucket only supply their names and URLs.
     fn new(stored: &'a UnverifiedMembership, base: &BaseSnapshot, entries: &[Entry]) -> Self {
         let listed = base.store.as_ref().map_or(&[][..], |store| &store.members);
         let ConfState {
@@ -296,7 +303,8 @@ impl<'a> MembershipReplay<'a> {
             Some(store) => store.removed.clone(),
             None if base.index == Index(0) => Vec::new(),
             None => {
-                // The bucket also has the removals that are still to be replayed.
+                // The `members_removed` bucket also reflects entries that are not replayed yet, so
+                // skip the members that those entries change.
                 let changes = entries.iter().filter_map(conf_change);
                 let changed: BTreeSet<_> = changes.map(|change| change.node_id).collect();
                 let removed = stored.bucket.removed();
@@ -323,8 +331,8 @@ impl<'a> MembershipReplay<'a> {
         if is_promotion && self.unpromotable.contains(&id) && !was_promoted {
             return;
         }
-        // etcd's limit on learners is a flag, and no file records it. But every version writes an
-        // accepted addition to the bucket, and the limit is at least one.
+        // etcd's learner limit is a flag that no file records, so infer it: a learner that the `db`
+        // file knows was accepted, and the limit is always at least one.
         let learners_max = match self.stored.has_seen(id) {
             true => usize::MAX,
             false => 1,
@@ -338,7 +346,8 @@ impl<'a> MembershipReplay<'a> {
 }
 
 impl State {
-    /// Replaces an unverified membership with the reconciled one. Returns `None` if there is none.
+    /// Replaces an unverified membership with the reconciled one and reports the differences.
+    /// Returns `None` if the membership needs no reconciliation.
     pub(crate) fn reconcile(
         &mut self,
         base: &BaseSnapshot,
@@ -356,13 +365,13 @@ impl State {
         Ok(Some(reconciled.report))
     }
 
-    /// The last entry that the membership reflects.
+    /// Returns the index of the last entry that the membership reflects.
     pub(crate) fn membership_index(&self) -> Index {
         self.membership_index.unwrap_or(self.index)
     }
 
-    /// Takes a committed entry that the store reflects and the membership does not. Applies it
-    /// unless it is a conf change, which the caller applies.
+    /// Advances the membership past a committed entry that the store already reflects. Applies any
+    /// member attributes in `data`; the caller applies conf changes.
     pub(crate) fn catch_up_membership(&mut self, index: Index, term: Term, data: Option<&Bytes>) {
         if let Some(data) = data {
             v2::apply_publication(&mut self.membership, data);
@@ -422,14 +431,14 @@ fn corrections(bucket: &Membership, actual: &Membership) -> Vec<Correction> {
     found
 }
 
-/// A membership in which no current member counts as removed.
+/// Builds a membership from `members` and `removed`, ignoring removed IDs that are current members.
 fn with_removed(members: Vec<MemberRecord>, removed: impl Iterator<Item = MemberId>) -> Membership {
     let is_former_member = |id: &MemberId| members.iter().all(|member| member.id != *id);
     let removed = removed.filter(is_former_member).collect();
     Membership::restore(members, removed)
 }
 
-/// The conf change in an entry, if it is one.
+/// Decodes the conf change in `entry`, or returns `None` if there is none.
 pub(crate) fn conf_change(entry: &Entry) -> Option<ConfChange> {
     let is_change = entry.kind() == Ok(EntryType::EntryConfChange);
     is_change.then(|| ConfChange::decode(entry.payload()).ok())?

@@ -1,4 +1,4 @@
-//! The state that an image holds.
+//! Restores the replicated state from a checkpoint or a received snapshot.
 
 use quorate_proto::{ETCD_VERSION, raftpb};
 
@@ -13,19 +13,19 @@ use crate::member::version::major_minor;
 use crate::mvcc::{BackingFile, Store};
 use crate::types::{Index, MemberId};
 
-/// Why a member cannot begin from what its disk holds.
+/// An error that prevents a member from recovering its state from the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The checkpoint is not readable.
+    /// The checkpoint file cannot be read.
     #[error("snap/db: {0}")]
     Image(#[from] checkpoint::DatabaseError),
-    /// The checkpoint's rows do not make a store.
+    /// The rows in the checkpoint's `key` bucket are invalid.
     #[error("snap/db: {0}")]
     Rows(String),
-    /// Log and checkpoint do not belong together.
+    /// The WAL and the checkpoint are inconsistent with each other.
     #[error("the WAL and snap/db are inconsistent: {0}")]
     Mismatch(String),
-    /// A cluster is to be made of a member that belongs to none.
+    /// `--force-new-cluster` was used on a member that was removed or has not finished joining.
     #[error(
         "--force-new-cluster: member {:x} was removed from its cluster or has not finished joining \
          it; use another member's data directory, or restore this member's snap/db with quorateutl \
@@ -34,7 +34,7 @@ pub enum RecoverError {
     NotAMember(MemberId),
 }
 
-/// An image that came from the leader: durable under a name of its own, and read.
+/// A snapshot from the leader that is durable in a separate file and loaded, but not yet installed.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
     pub(crate) state: State,
@@ -45,7 +45,8 @@ pub struct ReceivedSnapshot {
 }
 
 impl ReceivedSnapshot {
-    /// Reads the image that lies at `path`. Takes a while for a large one: not for the thread that drives the node.
+    /// Loads the snapshot in `file`, which is stored at `path`. This is slow for a large snapshot,
+    /// so do not call it on the thread that drives the node.
     pub fn load(
         path: String,
         mut file: Content,
@@ -96,18 +97,19 @@ impl ReceivedSnapshot {
         Ok(report)
     }
 
-    /// The applied index of the image.
+    /// Returns the snapshot's applied index.
     pub fn index(&self) -> Index {
         self.state.index
     }
 }
 
-/// The state that this image holds.
+/// Verifies a checkpoint's checksum and restores the state from it.
 pub(crate) fn load_state(mut file: Content, lease: lease::Config) -> Result<State, RecoverError> {
     restore(load(&mut file)?, file, lease)
 }
 
-/// The same for who has the seal of the image checked meanwhile.
+/// Restores the state from a checkpoint without verifying its checksum. The caller must verify the
+/// checksum concurrently.
 pub(crate) fn load_state_unchecked(
     file: Content,
     lease: lease::Config,
@@ -116,7 +118,7 @@ pub(crate) fn load_state_unchecked(
     restore(loaded, file, lease)
 }
 
-/// Reads an image but for its rows.
+/// Verifies a checkpoint and reads its metadata. The rows are read later, by `restore`.
 fn load(file: &mut Content) -> Result<Loaded, RecoverError> {
     let bytes = file.bytes().clone();
     Ok(checkpoint::load_with_progress(bytes, |bytes| {
@@ -124,7 +126,7 @@ fn load(file: &mut Content) -> Result<Loaded, RecoverError> {
     })?)
 }
 
-/// The state that an image holds.
+/// Builds the state from a loaded checkpoint's metadata and rows.
 fn restore(loaded: Loaded, mut file: Content, lease: lease::Config) -> Result<State, RecoverError> {
     let Loaded { contents, rows } = loaded;
     let cluster = contents.cluster_version.as_deref();

@@ -16,7 +16,7 @@ use crate::member::Membership;
 use crate::member::version::major_minor;
 use crate::types::MemberId;
 
-/// The fields of `etcdserverpb.Request` that matter here.
+/// The fields of etcd's v2 `etcdserverpb.Request` that Quorate uses.
 #[derive(Clone, PartialEq, Message)]
 struct Request {
     #[prost(uint64, tag = "1")]
@@ -27,13 +27,14 @@ struct Request {
     path: String,
     #[prost(string, tag = "4")]
     value: String,
-    /// Always written. Its wire type makes the entry invalid as a v3 request, which is how etcd
-    /// recognizes a v2 request.
+    /// Always encoded. This field's wire type makes the entry invalid as a v3 request, which is how
+    /// etcd recognizes a v2 request.
     #[prost(bool, required, tag = "5")]
     is_directory: bool,
 }
 
-/// One field of `InternalRaftRequest`. Decoding it skips the others, however deeply they nest.
+/// The `cluster_member_attr_set` field of `InternalRaftRequest`. Decoding this type skips all other
+/// fields, however deeply they nest.
 #[derive(Clone, PartialEq, Message)]
 struct V3Publication {
     #[prost(message, optional, tag = "1301")]
@@ -41,7 +42,8 @@ struct V3Publication {
 }
 
 impl State {
-    /// Applies an entry that [`super::entry::read`] skips. Returns the member that it publishes.
+    /// Applies a v2 entry, which [`super::entry::read`] skips. Returns the member's ID if the entry
+    /// publishes member attributes.
     pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<MemberId> {
         let request = decode_put(entry)?;
         if request.path == "/0/version" && major_minor(&request.value).is_some() {
@@ -52,7 +54,7 @@ impl State {
     }
 }
 
-/// Applies a normal entry if it publishes a member's attributes, in either format.
+/// Applies a normal entry if it publishes a member's attributes, in the v2 or v3 format.
 pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
     if let Some(request) = decode_put(entry) {
         set_attributes(membership, &request);
@@ -63,7 +65,7 @@ pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
     }
 }
 
-/// The entry that publishes a member's attributes in a cluster with etcd 3.4 members.
+/// Encodes a v2 request that publishes a member's attributes, for clusters with etcd 3.4 members.
 pub(crate) fn encode_publication(request_id: u64, member: &MemberRecord) -> Bytes {
     let json = to_go_json(&Attributes::from_member(member));
     let request = Request {

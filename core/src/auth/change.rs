@@ -1,6 +1,7 @@
-//! Applying what changes users, roles and the switch, and what asks about them through the log.
+//! Applies auth requests from the Raft log: user and role changes, logins and queries.
 //!
-//! Permission has been checked before. Refusals come in etcd's order, and a refused request changes nothing.
+//! The caller has already checked permissions. Errors follow etcd's precedence, and a rejected
+//! request changes nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,21 +20,21 @@ use crate::error::RequestError;
 use crate::response::Response;
 use crate::types::Index;
 
-/// Also for a password that could not have been hashed.
+/// etcd's error text, which it also returns for a password hash that is not valid base64.
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 
-/// Go does not look at the bits of the last letter that no byte is made of.
+/// Standard base64, except that it ignores unused bits in the last character, as Go does.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// What came of a request; `None` if it is none of this module's.
+/// The result of an auth request, or `None` if the request is not an auth request.
 type Outcome = Option<Result<Response, RequestError>>;
 
 impl Auth {
-    /// Applies a request of the entry at `index`. `header` goes into the answer.
+    /// Applies the auth request in the entry at `index`, using `header` for the response.
     pub(crate) fn apply(
         &mut self,
         index: Index,
@@ -52,7 +53,7 @@ impl Auth {
         Some(changed.map(|_| Response::AuthChanged(header)))
     }
 
-    /// What changes no rule.
+    /// Handles the auth requests that leave the rules unchanged: logins, status, gets and lists.
     fn apply_query(
         &mut self,
         index: Index,
@@ -110,8 +111,10 @@ impl Auth {
         None
     }
 
-    /// The password was looked at before the entry was made. The number in the token tells other members up to where
-    /// they must have applied to know it; etcd's number is that of the entry before.
+    /// Issues a token. The proposer has already verified the password.
+    ///
+    /// The token ends with the index that a member must have applied before it validates the token.
+    /// As in etcd, this is the index of the preceding entry.
     fn authenticate(
         &mut self,
         index: Index,
@@ -128,7 +131,8 @@ impl Auth {
             return Err(RequestError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, index.0.saturating_sub(1));
-        // Members that sign their tokens send nothing random, and the rest must not be guessable.
+        // Members that issue signed tokens (JWT) send no random part. Do not register the token
+        // then, because the index alone could be guessed.
         if !request.simple_token.is_empty() {
             self.token_changes.push(TokenChange::Assigned {
                 token: token.clone(),
@@ -152,16 +156,17 @@ impl Auth {
     }
 }
 
-/// Whether a request that was granted changed anything.
+/// Whether a successful auth request changed the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Changed {
     Yes,
-    /// It was so already.
+    /// The rules were already in the requested state.
     No,
 }
 
 impl Rules {
-    /// Carries out a change; after an error or [`Changed::No`] the caller discards these rules.
+    /// Applies a change to these rules. After an error or [`Changed::No`], the caller discards
+    /// them.
     fn change(
         &mut self,
         request: &pb::InternalRaftRequest,
@@ -181,7 +186,8 @@ impl Rules {
         Some(changed)
     }
 
-    /// Alone among the changes this one leaves the revision as it is.
+    /// Enables authentication. Unlike every other change, this does not increment the auth
+    /// revision.
     fn enable(&mut self) -> Result<Changed, RequestError> {
         if self.is_enabled() {
             return Ok(Changed::No);
@@ -294,7 +300,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    /// The role root may be given before it is made.
+    /// Grants a role to a user. The `root` role can be granted before it exists.
     fn grant_role(&mut self, name: &str, role: &str) -> Result<Changed, RequestError> {
         let mut user = self.existing_user(name)?;
         if role != ROOT {
@@ -332,7 +338,7 @@ impl Rules {
         if self.roles.contains_key(name.as_bytes()) {
             return Err(RequestError::RoleAlreadyExist);
         }
-        // A user may have had the role before it exists, and gets nothing from it yet.
+        // A user may already hold this role (`root`), but the new role has no key permissions yet.
         self.put_role(Role {
             name: Bytes::copy_from_slice(name.as_bytes()),
             key_permission: Vec::new(),
@@ -367,7 +373,8 @@ impl Rules {
         }
         let mut role = self.existing_role(&grant.name)?;
         let permissions = &mut role.key_permission;
-        // etcd looks at the first permission with this key only: another one with this key is added again.
+        // Like etcd, update only the first permission with this key. If that one has a different
+        // range end, add a new permission even if it duplicates a later one.
         let first = permissions.partition_point(|existing| existing.key < requested.key);
         match permissions.get_mut(first) {
             Some(existing)
@@ -407,13 +414,15 @@ impl Rules {
     }
 }
 
-/// Whether the user can only log in with a certificate.
+/// Returns whether the user has no password, and so can authenticate only with a certificate.
 pub(super) fn is_without_password(user: &User) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 
-/// The hash that the proposer has made. It may be a client's own work, so that it is read as Go reads base64: line
-/// breaks may stand anywhere. Members that read it differently would have different auth revisions from then on.
+/// Decodes a base64 password hash, ignoring line breaks as Go does.
+///
+/// Clients can supply the hash themselves. If Quorate and etcd members disagreed on whether it is
+/// valid, their auth revisions would diverge.
 fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
     let chars: Vec<u8> = base64
         .bytes()
@@ -425,7 +434,8 @@ fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
         .map_err(|_| RequestError::Other(NO_PASSWORD_USER.into()))
 }
 
-/// The role root allows everything, whatever is stored with it.
+/// Returns the permissions that `RoleGet` reports. The `root` role always reports read-write access
+/// to all keys, regardless of its stored permissions.
 fn reported_permissions(role: &Role) -> Vec<Permission> {
     if role.name != ROOT {
         return role.key_permission.clone();

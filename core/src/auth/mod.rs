@@ -1,20 +1,20 @@
-//! Auth: users, what their roles allow, and whether it is checked.
+//! Authentication and role-based access control: users, roles and key permissions.
 //!
-//! [`Auth`] is the single mutator, a pure function of the entries applied: passwords come hashed in the entry, tokens
-//! come with their random part, and nothing here hashes, draws or expires anything. [`AuthView`] reads the same rules
-//! from other threads.
+//! [`Auth`] is the only writer, and is a deterministic function of the applied entries. Entries
+//! carry password hashes and the random part of tokens, so this module never hashes, generates or
+//! expires anything. Other threads read the rules through [`AuthView`].
 //!
 //! ```text
-//!   entry ─► Auth::apply ─► new Rules ──► AuthView (reads, watches, logins: checked before they run)
+//!   entry ─► Auth::apply ─► new Rules ──► AuthView (reads, watches, logins: checked up front)
 //!                │              └───────► permit (entries: checked when they are applied)
 //!                └─► TokenChange ──► Output::Token ──► the server's tokens
 //! ```
 //!
-//! What a user may do is merged from its roles whenever one of them changes, and when an image is read: the merged
-//! ranges are a cache and never stored. [`Rules::check`] compares it with its origin.
+//! Each user's key ranges are merged from its roles when a role changes and when a checkpoint is
+//! loaded. The merged ranges are a cache that is never persisted; [`Rules::check`] verifies them.
 //!
-//! Architecture invariant: rules are replaced before the next entry is applied. A call that reads the store first and
-//! the auth revision after that, and finds the revision that it was checked at, has read nothing that it may not see.
+//! Invariant: new rules are published before the next entry is applied. A read is therefore
+//! authorized if the auth revision after reading the store equals the one that it was checked at.
 
 mod change;
 mod permit;
@@ -35,38 +35,40 @@ pub(crate) use permit::{permit, permit_admin, permit_lease};
 pub use permit::{permit_read_txn, permit_watch};
 pub use rules::{Identity, Rules};
 
-/// The user that always may do everything, and the role that lets it.
+/// The name of the superuser, and of the role that grants all permissions.
 pub const ROOT: &str = "root";
 
-/// What an applied entry means for the tokens of this member. Tokens are never part of the replicated state.
+/// A change to this member's auth tokens, caused by an applied entry. Tokens are not part of the
+/// replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenChange {
-    /// A user has logged in somewhere: the token is good on every member.
+    /// A user authenticated on some member. The token is valid on every member.
     Assigned {
-        /// The token.
+        /// The new token.
         token: String,
-        /// Its user.
+        /// The name of the authenticated user.
         user: String,
     },
-    /// The user was deleted or has a new password: its tokens are void.
+    /// The named user was deleted or changed its password, which invalidates its tokens.
     UserChanged(String),
-    /// Auth was switched off: all tokens are void.
+    /// Authentication was disabled, which invalidates all tokens.
     AllVoid,
 }
 
 /// The auth store of a member.
 #[derive(Debug)]
 pub struct Auth {
-    /// The rules as they are now; the same as the view's.
+    /// The current rules. `shared` holds the same `Arc` for readers.
     rules: Arc<Rules>,
     shared: Arc<Shared>,
-    /// What the last entries mean for tokens, until it is taken.
+    /// Token changes that [`Self::take_token_changes`] has not returned yet.
     token_changes: Vec<TokenChange>,
-    /// Whether the present rules were checked: they never change.
+    /// Whether [`Self::check`] has verified the current rules. Rules are immutable, so once is
+    /// enough.
     is_checked: Cell<bool>,
 }
 
-/// Reads the rules while entries are applied; cheap to clone.
+/// A handle for reading the auth rules concurrently with the writer. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AuthView {
     shared: Arc<Shared>,
@@ -74,13 +76,13 @@ pub struct AuthView {
 
 #[derive(Debug)]
 struct Shared {
-    /// Whether auth is on: looked at by every request, so that it takes no lock.
+    /// Whether authentication is enabled. Every request reads this flag, so it is outside the lock.
     enabled: AtomicBool,
     rules: RwLock<Arc<Rules>>,
 }
 
 impl Auth {
-    /// The store in an image; the default contents are those of a new member.
+    /// Restores the auth store from a checkpoint. Default `contents` give a new member's store.
     pub fn restore(contents: AuthContents) -> Self {
         let rules = Arc::new(Rules::restore(contents));
         Self {
@@ -94,35 +96,35 @@ impl Auth {
         }
     }
 
-    /// Takes over what an image holds, for the views that exist as well.
+    /// Replaces all users and roles with those of a snapshot. Existing views see the new rules.
     pub fn replace(&mut self, contents: AuthContents) {
         self.publish(Rules::restore(contents));
     }
 
-    /// What an image holds of this.
+    /// Returns the auth data to write to a checkpoint.
     pub fn export(&self) -> AuthContents {
         self.rules.export()
     }
 
-    /// The rules as they are now.
+    /// Returns the current rules.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }
 
-    /// A reader of the rules.
+    /// Returns a handle for reading the rules from other threads.
     pub fn view(&self) -> AuthView {
         AuthView {
             shared: Arc::clone(&self.shared),
         }
     }
 
-    /// What the entries applied since the last call mean for tokens, in order.
+    /// Returns the token changes since the last call, in the order in which they were applied.
     pub fn take_token_changes(&mut self) -> Vec<TokenChange> {
         std::mem::take(&mut self.token_changes)
     }
 
-    /// The header of a proposal of the member itself. What ends a lease acts as root, as etcd does it: the keys of the
-    /// lease may be any user's.
+    /// Returns the header for a request that the member proposes itself. As in etcd, lease
+    /// expiration runs `as_root`, because the lease's keys may belong to any user.
     pub(crate) fn internal_request_header(&self, id: u64, as_root: bool) -> pb::RequestHeader {
         if as_root && self.rules.is_enabled() {
             return pb::RequestHeader {
@@ -137,7 +139,7 @@ impl Auth {
         }
     }
 
-    /// Checks every invariant; panics with the name of the one that does not hold.
+    /// Checks the invariants, and panics with the name of a violated one.
     pub fn check(&self) {
         if !self.is_checked.replace(true) {
             self.rules.check();
@@ -170,12 +172,12 @@ impl Default for Auth {
 }
 
 impl AuthView {
-    /// Whether auth is on.
+    /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.shared.enabled.load(Ordering::Acquire)
     }
 
-    /// The rules as they are now.
+    /// Returns the current rules.
     pub fn rules(&self) -> Arc<Rules> {
         Arc::clone(
             &self

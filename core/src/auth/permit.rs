@@ -1,4 +1,4 @@
-//! Whether a request may be carried out: etcd's checks in etcd's order, since the order decides the error.
+//! Authorizes requests. Checks run in etcd's order, which determines the error that is returned.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -9,7 +9,7 @@ use crate::error::RequestError;
 use crate::lease::Lessor;
 use crate::types::LeaseId;
 
-/// The check of an entry that only an administrator may make. It comes before all others.
+/// Requires the `root` role if `request` is an admin request. Runs before all other checks.
 pub(crate) fn permit_admin(
     rules: &Rules,
     identity: &Identity,
@@ -35,7 +35,7 @@ pub(crate) fn permit_admin(
     }
 }
 
-/// The check of every other entry.
+/// Checks the permissions for a logged request that is not restricted to admins.
 pub(crate) fn permit(
     rules: &Rules,
     lessor: &Lessor,
@@ -73,7 +73,7 @@ pub(crate) fn permit(
     }
 }
 
-/// The check of a transaction that does not go through the log, since it only reads.
+/// Checks the permissions for a read-only transaction, which bypasses the Raft log.
 pub fn permit_read_txn(
     rules: &Rules,
     identity: &Identity,
@@ -88,7 +88,7 @@ pub fn permit_read_txn(
     authorizer.txn(txn)
 }
 
-/// The check of a watch. Without a key it begins at the smallest one.
+/// Checks read permission for a watch. An empty key is treated as the smallest key, `\0`.
 pub fn permit_watch(
     rules: &Rules,
     identity: &Identity,
@@ -102,8 +102,8 @@ pub fn permit_watch(
     rules.permit_range(identity, key, &create.range_end)
 }
 
-/// The check of a call that shows or touches leases without the log; no lease means all of them. Administrators
-/// may do so; others need access to the keys.
+/// Checks the permissions for a lease RPC that bypasses the Raft log. The user must be an admin or
+/// have access to all keys of the lease. `None` checks every lease.
 pub(crate) fn permit_lease(
     rules: &Rules,
     lessor: &Lessor,
@@ -133,7 +133,8 @@ struct Authorizer<'a> {
 }
 
 impl Authorizer<'_> {
-    /// A lease that holds keys which the user may not write cannot be revoked by it: then it may not add one either.
+    /// Checks a put. Attaching a key to a lease requires the same permission as revoking the lease:
+    /// write access to all of its keys.
     fn put(&self, put: &pb::PutRequest) -> Result<(), RequestError> {
         self.rules
             .permit(self.identity, &put.key, &[], Access::Write)?;
@@ -158,7 +159,7 @@ impl Authorizer<'_> {
         Ok(())
     }
 
-    /// Both lists, whichever will be run: the answer must not tell which keys exist.
+    /// Checks both branches of a transaction, so that the error does not reveal which keys exist.
     fn txn(&self, txn: &pb::TxnRequest) -> Result<(), RequestError> {
         for compare in &txn.compare {
             self.rules.permit(

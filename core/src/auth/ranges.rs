@@ -1,15 +1,15 @@
-//! Sets of keys as ranges: what a user may read or write.
+//! Interval sets of the keys that a user may read or write.
 //!
-//! A range is `[begin, end)`, in byte order. Ranges that touch are one, so that a request is covered if it lies within
-//! one of them.
+//! Ranges are half-open, `[begin, end)`, in byte order. Adjacent and overlapping ranges are merged,
+//! so a request is permitted only if it lies within a single range.
 
 use bytes::Bytes;
 use quorate_proto::authpb::Permission;
 
-/// A range end that stands for no end.
+/// The `range_end` that etcd uses for a range with no upper bound.
 const NO_END: &[u8] = b"\0";
 
-/// Where a range ends; ordered.
+/// The upper bound of a key range. `Unbounded` sorts after every key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
@@ -21,7 +21,7 @@ enum End {
 pub(super) struct KeyRanges(Vec<(Bytes, End)>);
 
 impl KeyRanges {
-    /// The union of what permissions cover, whatever they permit.
+    /// Returns the union of the key ranges of `permissions`, regardless of their access type.
     pub(super) fn union<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         let mut ranges: Vec<_> = permissions.filter_map(range_of).collect();
         ranges.sort_unstable();
@@ -39,8 +39,8 @@ impl KeyRanges {
         Self(merged)
     }
 
-    /// Whether all keys of a request are covered; no end means the single key. A range that ends before it begins
-    /// holds no key at all: as in etcd, its first key decides.
+    /// Returns whether the set contains all keys of a request. An empty `range_end` means a single
+    /// key. For an inverted range, only `key` is checked, as in etcd.
     pub(super) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let after = self.0.partition_point(|(begin, _)| begin[..] <= *key);
         let Some((_, end)) = after.checked_sub(1).map(|at| &self.0[at]) else {
@@ -55,7 +55,7 @@ impl KeyRanges {
     }
 }
 
-/// Whether a range goes on at least to where another one begins.
+/// Returns whether a range ending at `end` touches or overlaps a later range starting at `begin`.
 fn reaches(end: &End, begin: &Bytes) -> bool {
     match end {
         End::Before(end) => begin <= end,
@@ -63,7 +63,7 @@ fn reaches(end: &End, begin: &Bytes) -> bool {
     }
 }
 
-/// The range of a permission; none if it covers nothing.
+/// Returns the key range of a permission, or `None` if the range is empty.
 fn range_of(permission: &Permission) -> Option<(Bytes, End)> {
     let Permission { key, range_end, .. } = permission;
     if key.is_empty() {
@@ -77,7 +77,8 @@ fn range_of(permission: &Permission) -> Option<(Bytes, End)> {
     (!matches!(&end, End::Before(end) if end <= key)).then(|| (key.clone(), end))
 }
 
-/// Whether a permission may be granted on a range: a key, a range of keys, or all keys from one on.
+/// Returns whether a permission can be granted for this range, which must be a single key, a
+/// non-empty range, or a range with no upper bound.
 pub(super) fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || key < range_end || range_end == NO_END)
 }

@@ -1,4 +1,4 @@
-//! The rules at one moment: users, roles, and the questions that can be asked of them.
+//! An immutable set of users and roles, and the permission checks against it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,26 +13,28 @@ use crate::checkpoint::AuthContents;
 use crate::error::RequestError;
 use crate::museum::{self, Bug};
 
-/// The user that asks, and the auth revision at which its credentials were checked. The default is no user.
+/// The user who sent a request, and the auth revision at which the credentials were verified. The
+/// default value is an anonymous caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The user.
+    /// The user name, or empty for an anonymous caller.
     pub user: String,
-    /// The auth revision; 0 without a user.
+    /// The auth revision, or 0 for an anonymous caller.
     pub revision: u64,
 }
 
-/// The rules at one moment; never changed, only replaced.
+/// The users and roles at one auth revision. A change creates a new copy (copy-on-write).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rules {
-    /// `None` until auth is switched for the first time: the image then has no such key.
+    /// Whether authentication is enabled. `None` until it is first enabled, in which case
+    /// checkpoints omit the key.
     pub(super) enabled: Option<bool>,
     pub(super) revision: u64,
     pub(super) users: BTreeMap<Bytes, Arc<Account>>,
     pub(super) roles: BTreeMap<Bytes, Arc<Role>>,
 }
 
-/// A user, and what its roles come to.
+/// A user, with the readable and writable key ranges merged from its roles.
 #[derive(Debug, PartialEq)]
 pub(super) struct Account {
     pub(super) user: User,
@@ -40,7 +42,7 @@ pub(super) struct Account {
     writes: KeyRanges,
 }
 
-/// What a request does to keys.
+/// The kind of access to keys that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
@@ -86,23 +88,26 @@ impl Rules {
         }
     }
 
-    /// Whether auth is on.
+    /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled == Some(true)
     }
 
-    /// Grows with each change.
+    /// Returns the auth revision, which increases with every change to users or roles.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// A user as it is stored.
+    /// Returns the stored record of the named user.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name.as_bytes()).map(|account| &account.user)
     }
 
-    /// Whether the role would keep more than it is granted: it has the range with another type, behind another permission
-    /// with the same key. etcd does not find it there and adds a second one, and so must every member of a cluster.
+    /// Returns whether granting `granted` would leave `role` with more access than requested.
+    ///
+    /// etcd updates only the first permission with a given key. If a later permission has the same
+    /// range and a different type, etcd keeps it and adds a duplicate. Quorate must apply the grant
+    /// in the same way, so that members do not diverge.
     pub fn grant_leaves_stale_permission(&self, role: &str, granted: &Permission) -> bool {
         let Some(role) = self.roles.get(role.as_bytes()) else {
             return false;
@@ -117,7 +122,7 @@ impl Rules {
             })
     }
 
-    /// Whether the user may administer.
+    /// Checks that the user has the `root` role. Always passes if authentication is disabled.
     pub fn permit_admin(&self, identity: &Identity) -> Result<(), RequestError> {
         if !self.is_enabled() {
             return Ok(());
@@ -135,7 +140,7 @@ impl Rules {
         }
     }
 
-    /// Whether the user may read a range; no end means the single key.
+    /// Checks that the user may read a range. An empty `range_end` means a single key.
     pub fn permit_range(
         &self,
         identity: &Identity,
@@ -176,14 +181,14 @@ impl Rules {
         }
     }
 
-    /// Stores a user, with what its roles allow now.
+    /// Inserts or replaces a user, and recomputes its key ranges from its roles.
     pub(super) fn put_user(&mut self, user: User) {
         let account = Account::new(user, &self.roles);
         self.users
             .insert(account.user.name.clone(), Arc::new(account));
     }
 
-    /// Stores a role, and updates the users that have it.
+    /// Inserts or replaces a role, and recomputes the key ranges of the users that hold it.
     pub(super) fn put_role(&mut self, role: Role) {
         let name = role.name.clone();
         self.roles.insert(name.clone(), Arc::new(role));
@@ -201,7 +206,7 @@ impl Rules {
             .collect()
     }
 
-    /// Checks every invariant; panics with the name of the one that does not hold.
+    /// Checks the invariants, and panics with the name of a violated one.
     pub fn check(&self) {
         for (name, account) in &self.users {
             assert_eq!(*name, account.user.name, "users_are_stored_by_name");
@@ -221,7 +226,8 @@ impl Rules {
 }
 
 impl Account {
-    /// Roles that do not exist allow nothing; etcd lets a user have the role root before that is made.
+    /// Merges the permissions of the user's roles. Missing roles are skipped, because etcd allows
+    /// granting `root` before that role exists.
     fn new(user: User, roles: &BTreeMap<Bytes, Arc<Role>>) -> Self {
         let permissions: Vec<&Permission> = user
             .roles
@@ -245,7 +251,7 @@ impl Account {
     }
 }
 
-/// Whether a user has a role; its roles are sorted.
+/// Returns whether `user` holds `role`. Requires `user.roles` to be sorted.
 pub(super) fn has_role(user: &User, role: &str) -> bool {
     user.roles
         .binary_search_by(|name| name.as_str().cmp(role))

@@ -1,4 +1,4 @@
-//! A disk for tests of what survives a power loss at any step.
+//! An in-memory test disk that simulates a power loss at any operation.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use super::{DIRECTORY, STORAGE_VERSION};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::types::{Index, MemberId, Term};
 
-/// What an image of a lone member says besides its rows.
+/// Returns the non-MVCC state of a single-member cluster at applied index `index`.
 pub(crate) fn contents(index: u64) -> Contents {
     Contents {
         consistent_index: Index(index),
@@ -27,7 +27,7 @@ pub(crate) fn contents(index: u64) -> Contents {
     }
 }
 
-/// A disk that forgets what was not synced, and that can lose its power before any operation.
+/// A disk that can lose power before any operation, and unsynced writes along with it.
 #[derive(Clone, Default)]
 pub(super) struct CrashDisk(Rc<RefCell<State>>);
 
@@ -36,7 +36,7 @@ struct State {
     files: Vec<File>,
     names: BTreeMap<String, usize>,
     synced_names: BTreeMap<String, usize>,
-    /// Operations until the power is lost.
+    /// The number of operations that succeed before the power is cut. `None` means no limit.
     operations_left: Option<usize>,
 }
 
@@ -48,7 +48,7 @@ struct File {
 
 pub(super) struct Handle(CrashDisk, usize);
 
-/// What of the unsynced survives a power loss.
+/// The kind of unsynced state that a power loss destroys.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Loss {
     Everything,
@@ -67,7 +67,7 @@ pub(super) const LOSSES: [Loss; 5] = [
 ];
 
 impl CrashDisk {
-    /// Lets so many operations succeed; all later ones fail.
+    /// Lets `operations` more operations succeed, and fails all later ones.
     pub(super) fn cut_power_after(&self, operations: usize) {
         self.0.borrow_mut().operations_left = Some(operations);
     }
@@ -86,7 +86,7 @@ impl CrashDisk {
         Ok(state)
     }
 
-    /// What is there after a power loss.
+    /// Returns a copy of the disk as it would be after a power loss of the given kind.
     pub(super) fn after_power_loss(&self, loss: Loss) -> Self {
         let state = self.0.borrow();
         let files = state.files.iter().map(|file| {

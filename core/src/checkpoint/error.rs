@@ -1,9 +1,9 @@
-//! Why an image is refused.
+//! Errors from decoding a `db` file.
 
-/// What is wrong with an image; a member that meets one does not start.
+/// The reason why a `db` file cannot be loaded. A member does not start with such a file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatabaseError {
-    /// The bytes are not what any writer of such images writes.
+    /// The bbolt structure is corrupt, or the checksum does not match.
     #[error(
         "database file is damaged: page {page}, offset {offset}{}: {problem}",
         in_bucket(bucket)
@@ -11,30 +11,30 @@ pub enum DatabaseError {
     Damaged {
         /// The page that was being read.
         page: u64,
-        /// The byte of the image where the trouble was found.
+        /// The file offset at which the corruption was detected.
         offset: u64,
-        /// The bucket that was being read; empty for the image as a whole.
+        /// The bucket that was being read. Empty if the error is not specific to a bucket.
         bucket: String,
-        /// What was expected and what was found.
+        /// A description of the expected and the actual data.
         problem: String,
     },
-    /// The structure is whole, but a record in it does not mean anything.
+    /// The bbolt structure is valid, but one of its records cannot be decoded.
     #[error("database file has an invalid record: bucket {bucket:?}, key {key:?}: {problem}")]
     Record {
-        /// The bucket.
+        /// The bucket that contains the record.
         bucket: &'static str,
-        /// The key, in the way that Go's `%q` would show it.
+        /// The record's key, escaped like Go's `%q`.
         key: String,
-        /// What was expected and what was found.
+        /// A description of the expected and the actual data.
         problem: String,
     },
-    /// A version of etcd's storage that this program does not know; the words are etcd's.
+    /// The storage version is not supported. The message matches etcd's.
     #[error("{0}")]
     Version(String),
 }
 
 impl DatabaseError {
-    /// A record of `bucket` that cannot be understood.
+    /// Returns the error for an invalid record in `bucket`.
     pub(super) fn record(bucket: &'static str, key: &[u8], problem: impl Into<String>) -> Self {
         Self::Record {
             bucket,

@@ -1,12 +1,12 @@
-//! JSON exactly as Go's `encoding/json` writes it: compact, and with `<`, `>`, `&` and the two Unicode line
-//! separators escaped. Field order is the order of the Rust fields.
+//! JSON encoding that matches Go's `encoding/json` byte for byte: compact, with `<`, `>`, `&`,
+//! U+2028 and U+2029 escaped. Fields appear in the order of their Rust declaration.
 
 use std::io::{self, Write};
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::ser::Formatter;
 
-/// The encoding of `value`.
+/// Encodes `value` as Go's `json.Marshal` would.
 pub fn to_go_json(value: &impl Serialize) -> Vec<u8> {
     let mut out = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, GoFormatter);
@@ -16,7 +16,7 @@ pub fn to_go_json(value: &impl Serialize) -> Vec<u8> {
     out
 }
 
-/// Go writes a list that was never set as `null`.
+/// Deserializes `null` as an empty list, because Go encodes a nil slice as `null`.
 pub(super) fn null_is_empty<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,

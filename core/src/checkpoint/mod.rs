@@ -1,14 +1,16 @@
-//! The checkpoint: the state at one applied index as etcd's `db` file, replaced as a whole and never changed.
+//! Checkpoints: the complete state at one applied index, stored as etcd's bbolt `db` file. A
+//! checkpoint is replaced atomically and never modified in place.
 //!
-//! This module owns the image's format ([`bolt`]), what etcd keeps in it ([`schema`]) and the order in which the
-//! files of a checkpoint reach the disk ([`Job`]); a backup takes the same image without a disk ([`Job::stream`]). It decides neither when a checkpoint is due nor what is in it.
-//! An image is a function of the state alone: members at the same applied index write the same bytes.
+//! This module owns the file format ([`bolt`]), etcd's buckets and keys ([`schema`]), and the order
+//! of writes, syncs and renames ([`Job`]). A backup streams the same bytes without using the disk
+//! ([`Job::stream`]). The caller decides when to take a checkpoint and what it contains. The
+//! encoding is deterministic: members at the same applied index write identical bytes.
 //!
 //! ```text
-//! member/snap/db                        the image
-//! member/snap/db.tmp                    the next one while it is written; removed after a failure
-//! member/snap/<term>-<index>.snap       the membership at the index, for etcd's tools and for etcd 3.6
-//! member/snap/tmp.<n>, *.snap.db        an image that comes from the leader
+//! member/snap/db                    the current checkpoint
+//! member/snap/db.tmp                the next checkpoint, in progress; removed after a failure
+//! member/snap/<term>-<index>.snap   the membership at that index, for etcd's tools and etcd 3.6
+//! member/snap/tmp.<n>, *.snap.db    a snapshot received from the leader
 //! ```
 
 pub mod bolt;
@@ -44,21 +46,22 @@ pub use crate::compat::checkpoint::*;
 use crate::disk::{DiskError, DiskFile};
 use crate::mvcc::Row;
 
-/// An image that was read.
+/// A decoded checkpoint or snapshot.
 #[derive(Debug)]
 pub struct Loaded {
-    /// Everything but the keys' history.
+    /// All state except the MVCC history.
     pub contents: Contents,
-    /// The keys' history, oldest first; read, and checked, as it is asked for.
+    /// The MVCC history, oldest row first. Rows are decoded and validated lazily.
     pub rows: Rows,
 }
 
-/// Reads an image of etcd 3.5 to 3.7 or of ours, which must be as it was written. The rows stay views into `bytes`.
+/// Decodes a `db` file written by Quorate or etcd 3.5 to 3.7, and verifies its checksum if it has
+/// one. The rows are zero-copy slices of `bytes`.
 pub fn load(bytes: Bytes) -> Result<Loaded, DatabaseError> {
     load_with_progress(bytes, |_| {})
 }
 
-/// The same, and says again and again how many more bytes were read.
+/// Like [`load`], but calls `on_read` with the size of each chunk that it checksums.
 pub(crate) fn load_with_progress(
     bytes: Bytes,
     on_read: impl FnMut(usize),
@@ -67,7 +70,7 @@ pub(crate) fn load_with_progress(
     load_unchecked(bytes)
 }
 
-/// One half of that: refuses an image that has changed since it was written.
+/// Verifies the checksum of a `db` file, and fails if the file is corrupt.
 pub(crate) fn verify_checksum(
     bytes: Bytes,
     on_read: impl FnMut(usize),
@@ -75,7 +78,8 @@ pub(crate) fn verify_checksum(
     bolt::Database::open(bytes)?.verify_checksum_with_progress(on_read)
 }
 
-/// The other half. What it gives is not to be believed without the first.
+/// Decodes a `db` file without verifying its checksum. Do not trust the result until
+/// [`verify_checksum`] has succeeded on the same bytes.
 pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, DatabaseError> {
     let (contents, rows) = schema::read(&bolt::Database::open(bytes)?)?;
     Ok(Loaded { contents, rows })
@@ -86,7 +90,8 @@ pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, DatabaseError> {
     schema::read_membership(&bolt::Database::open(bytes)?)
 }
 
-/// Writes the image of `contents` and `rows` (ascending) into an empty file, and hands it back, not yet synced.
+/// Writes `contents` and `rows` as a bbolt database into an empty file, and returns the file
+/// without syncing it. The rows must be in ascending revision order.
 pub fn write_database<F: DiskFile>(
     file: F,
     contents: &Contents,

@@ -1,11 +1,12 @@
-//! An image as a stream of bytes in their order, without a disk in between.
+//! Streams a checkpoint as sequential bytes without using the disk, by encoding it twice.
 //!
-//! An image begins with what is known last: its meta pages say where the root is and what all other pages add up to. So
-//! the rows are gone through twice, and both passes see the same rows, since the job pins them.
+//! A bbolt file starts with its meta pages, which hold the root page ID and the checksum of all
+//! other pages. Both are known only at the end, so a first pass computes them. The job pins its
+//! rows, so both passes see the same data.
 //!
 //! ```text
-//! outline   all pages are made and dropped      -> length, hash, the two meta pages
-//! stream    the meta pages, then all others     -> about a mebibyte at a time, nothing is kept
+//! pass 1   encodes and discards all pages         -> length, hash, the two meta pages
+//! pass 2   emits the meta pages, then the rest    -> about 1 MiB at a time; nothing is retained
 //! ```
 
 use std::ops::Deref;
@@ -18,12 +19,12 @@ use super::schema::{self, Contents};
 use crate::disk::{Content, DiskError, DiskFile};
 use crate::types::{Index, Term};
 
-/// A job that several may hold; its rows are pinned until the last one lets go.
+/// A reference-counted [`Job`]. Its rows stay pinned until the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct SharedJob(Arc<Job>);
 
 impl SharedJob {
-    /// The first handle of a job.
+    /// Wraps `job` in a shared handle.
     pub fn new(job: Job) -> Self {
         Self(Arc::new(job))
     }
@@ -37,26 +38,26 @@ impl Deref for SharedJob {
     }
 }
 
-/// Two of them are equal if they are the same one.
+/// Handles are equal if they point to the same job.
 impl PartialEq for SharedJob {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-/// What is known of an image before its first byte can be sent.
+/// The data that must be computed before the first byte of a snapshot can be streamed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamHeader {
-    /// The image's length.
+    /// The size of the snapshot in bytes.
     pub bytes: u64,
-    /// As [`super::CheckpointDone::hash`].
+    /// The CRC-32C of all buckets, keys and values, as in [`super::CheckpointDone::hash`].
     pub hash: u32,
-    /// The meta pages.
+    /// The two bbolt meta pages, which start the file.
     meta_pages: Bytes,
 }
 
 impl Job {
-    /// The first pass.
+    /// Runs the first pass: encodes the snapshot to compute its size, hash and meta pages.
     pub fn stream_header(&self) -> Result<StreamHeader, CheckpointError> {
         let sink = StreamSink {
             length: 0,
@@ -90,7 +91,8 @@ impl Job {
         Ok(written.hash)
     }
 
-    /// The second pass: all of the image, in order. It ends early with what `take` fails with.
+    /// Runs the second pass: passes the whole snapshot to `emit` in order, chunk by chunk. Stops at
+    /// the first error that `emit` returns.
     pub fn stream(
         &self,
         header: &StreamHeader,
@@ -112,7 +114,8 @@ impl Job {
     }
 }
 
-/// A file that keeps nothing but the first write at its beginning, which comes last.
+/// A write-only [`DiskFile`] that forwards pages to a callback. It retains only the meta pages,
+/// which the bbolt writer writes last, at offset 0.
 struct StreamSink<T> {
     length: u64,
     meta_pages: Bytes,
@@ -125,7 +128,7 @@ impl<T: FnMut(&[u8]) -> Result<(), DiskError>> DiskFile for StreamSink<T> {
     }
 
     fn read(&self) -> Result<Bytes, DiskError> {
-        unreachable!("an image is written without a look at what was written")
+        unreachable!("the bbolt writer never reads its output")
     }
 
     fn content(&self) -> Result<Content, DiskError> {
@@ -138,13 +141,13 @@ impl<T: FnMut(&[u8]) -> Result<(), DiskError>> DiskFile for StreamSink<T> {
             return Ok(());
         }
         let is_next = self.length == 0 || offset == self.length;
-        assert!(is_next, "pages come in order");
+        assert!(is_next, "pages are written sequentially");
         self.length = offset + bytes.len() as u64;
         (self.emit)(bytes)
     }
 
     fn truncate(&mut self, _: u64) -> Result<(), DiskError> {
-        unreachable!("an image only grows while it is written")
+        unreachable!("the bbolt writer never truncates its output")
     }
 
     fn sync(&mut self) -> Result<(), DiskError> {

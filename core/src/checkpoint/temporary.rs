@@ -27,24 +27,26 @@ pub(super) fn remove_matching<D: Disk>(
     names.try_for_each(|name| remove_if_exists(disk, &format!("{DIRECTORY}/{name}")))
 }
 
-/// `db.tmp` and its companions, or `db.tmp.<random>` from etcd's defragmentation.
+/// Whether `name` is `db.tmp`, one of its companion files, or a `db.tmp.<random>` file from etcd's
+/// defragmentation.
 pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {
     matches!(name, "db.tmp" | "db.tmp.membership" | "db.tmp.backup")
         || name.strip_prefix("db.tmp.").is_some_and(is_decimal)
 }
 
-/// A complete snapshot that was received but not installed.
+/// Whether `name` is a complete snapshot that was received but not installed.
 pub(super) fn is_received_snapshot(name: &str) -> bool {
     is_own_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_index)
 }
 
-/// `tmp.<n>`, or etcd's `tmp<random>`.
+/// Whether `name` is a partially received snapshot: `tmp.<n>`, or etcd's `tmp<random>`.
 fn is_unfinished_snapshot(name: &str) -> bool {
     let number = name.strip_prefix("tmp.").or(name.strip_prefix("tmp"));
     number.is_some_and(is_decimal)
 }
 
-/// `<index>.<n>.snap.db`. etcd's form has no `<n>`.
+/// Whether `name` is a snapshot that Quorate received: `<index>.<n>.snap.db`. etcd's names have no
+/// `<n>`.
 fn is_own_snapshot(name: &str) -> bool {
     let parts = name
         .strip_suffix(".snap.db")

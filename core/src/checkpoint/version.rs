@@ -1,16 +1,16 @@
-//! Which storage versions we open: those that etcd 3.7 opens.
+//! Storage version check. Quorate accepts the same versions as etcd 3.7.
 
 use super::DatabaseError;
 use super::schema::Contents;
 
-/// The storage schema that we write.
+/// The storage schema version that Quorate writes.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
-/// The oldest and the newest minor version of 3 whose storage we know.
+/// The minor versions of etcd 3 whose storage schema is supported.
 const SUPPORTED_MINORS: std::ops::RangeInclusive<u64> = 5..=7;
 
-/// Refuses what etcd refuses, in its words. An image without a version comes from 3.5 or, if fields are missing,
-/// from before; etcd lets both pass.
+/// Rejects the storage versions that etcd rejects, with etcd's error messages. A file without a
+/// version comes from etcd 3.5 or older, and is accepted as in etcd.
 pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
     let Some(text) = &contents.storage_version else {
         return Ok(());
@@ -33,7 +33,8 @@ pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
         )));
     }
     if minor < *SUPPORTED_MINORS.start() {
-        // etcd goes up step by step, and names the first step that it does not know.
+        // etcd upgrades one minor version at a time, and its error names the first unsupported
+        // step.
         return Err(DatabaseError::Version(format!(
             "version \"{major}.{}.0\" is not supported",
             minor + 1
@@ -42,7 +43,7 @@ pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-/// Major and minor of `major.minor.patch`, with or without a pre-release.
+/// Parses `major.minor.patch`, with an optional pre-release suffix, into major and minor.
 fn parse(text: &str) -> Option<(u64, u64)> {
     let core = text.split(['-', '+']).next()?;
     let mut parts = core.split('.').map(|part| part.parse::<u64>().ok());

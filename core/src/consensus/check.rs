@@ -1,9 +1,9 @@
-//! What always holds of the log and the followers' progress, by name; `node/check.rs` lists it with its sources.
+//! Invariant checks for the Raft log and follower progress. `node/check.rs` lists their sources.
 
 use super::Consensus;
 
 impl Consensus {
-    /// Invariants of the log and its bookkeeping, by name; see `node::Node::check`.
+    /// Panics with the invariant's name if a Raft invariant is violated. Called by `Node::check`.
     pub(crate) fn check(&self) {
         let log = &self.raw.raft.raft_log;
         assert!(log.applied <= log.committed, "applied_not_beyond_committed");

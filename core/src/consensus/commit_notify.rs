@@ -1,8 +1,9 @@
-//! When followers hear what is committed.
+//! Commit index notification: piggybacks the commit index on appends, with a short delay.
 //!
-//! The next entries say it, and so does a message without any, which costs as much as they do: for each follower a
-//! message, its answer, and four threads that wake. A leader therefore waits a moment for entries, but not to tell a
-//! follower that has asked for something: a client waits there.
+//! An empty append costs as much as one with entries: a message, a response and four thread wakeups
+//! per follower. The leader therefore waits briefly for new entries that can carry the commit
+//! index. A follower that forwarded a proposal or read is notified immediately, because a client is
+//! waiting there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,32 +11,33 @@ use std::time::Duration;
 use super::Consensus;
 use crate::types::Time;
 
-/// How long a leader waits for entries. A client that writes one key after the other takes less from answer to request;
-/// watches on followers see no event later by more than this.
+/// How long the leader waits for new entries before it sends the commit index on its own. A client
+/// that writes sequentially sends its next request sooner. This also bounds the added latency of
+/// watches on followers.
 const NOTIFY_DELAY: Duration = Duration::from_micros(500);
 
-/// What followers know, as far as the leader has told them.
+/// Tracks the commit index that the leader has sent to its followers.
 #[derive(Debug, Default)]
 pub(super) struct CommitNotifier {
-    /// All were told of entries up to here.
+    /// The commit index last sent to all followers.
     notified_index: u64,
-    /// Since when there is something to tell.
+    /// When the commit index first advanced past `notified_index`.
     pending_since: Option<Time>,
-    /// Those that have asked for something.
+    /// The followers with a waiting client, by member ID.
     waiting: BTreeMap<u64, WaitingFollower>,
 }
 
-/// A follower that has asked for something.
+/// A follower that has forwarded a proposal or read to the leader.
 #[derive(Debug, Default)]
 struct WaitingFollower {
-    /// It waits for news of entries up to here.
+    /// The log index that the follower's client needs to see committed.
     wanted_index: u64,
-    /// It was told by itself of entries up to here.
+    /// The commit index last sent to this follower individually.
     notified_index: u64,
 }
 
 impl Consensus {
-    /// Tells the followers what is committed, if it is time.
+    /// Sends the commit index to waiting followers, or to all followers once the delay has expired.
     pub(crate) fn notify_commit(&mut self, now: Time) {
         let committed = self.raw.raft.raft_log.committed;
         if !self.is_leader() || self.is_only_member() {
@@ -59,13 +61,14 @@ impl Consensus {
         }
     }
 
-    /// When it is time at the latest.
+    /// Returns the deadline for the next call to [`Self::notify_commit`].
     pub(crate) fn notify_deadline(&self) -> Time {
         let since = self.notifier.pending_since;
         since.map_or(Time::NEVER, |since| since.after(NOTIFY_DELAY))
     }
 
-    /// Entries have left, and the commit index with them; or there is nobody to tell.
+    /// Records that the commit index needs no notification: an append carried it, or this member
+    /// has no followers.
     pub(super) fn mark_notified(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         self.notifier.notified_index = committed;
@@ -75,7 +78,9 @@ impl Consensus {
             .retain(|_, waiting| waiting.wanted_index > committed);
     }
 
-    /// A follower has asked for something: it waits for all that is in the log now. If these were entries, they have left.
+    /// Records that a follower forwarded a request and waits for the current end of the log to
+    /// commit. `has_sent_entries` means that the request was a proposal, whose append carried the
+    /// commit index.
     pub(super) fn mark_waiting(&mut self, member: u64, has_sent_entries: bool) {
         if has_sent_entries {
             self.mark_notified();

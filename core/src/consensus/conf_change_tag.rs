@@ -1,28 +1,29 @@
-//! Changes of the members in a form that raft-rs can read.
+//! Hides the type field of an encoded `ConfChange` from raft-rs by rewriting its protobuf tag.
 //!
-//! raft-rs parses each change that is proposed, to see that it is one, and refuses the whole batch of proposals if it
-//! does not know the type: its enum ends at 2, and etcd's goes up to 3 (add a learner). It looks at nothing else. While
-//! a change is inside raft-rs, its type therefore has another field number, which raft-rs skips. Length, order and
-//! everything else stay, so that what comes out is what went in, byte for byte.
+//! raft-rs parses every proposed conf change and rejects the whole batch if the type is unknown.
+//! Its enum ends at 2, but etcd uses 3 to add a learner. raft-rs needs nothing from that field, so
+//! while a change is inside raft-rs the type gets an unused field number, which the parser skips.
+//! No other byte changes, so the round trip is exact.
 
 use bytes::Bytes;
 
-/// `ConfChange.type`, a varint in field 2.
+/// The protobuf tag of `ConfChange.type`: field 2, varint.
 const TYPE_TAG: u8 = 2 << 3;
-/// The same in a field that neither side has.
+/// The tag of a varint field that neither etcd nor raft-rs defines.
 const HIDDEN_TYPE_TAG: u8 = 15 << 3;
 
-/// For raft-rs.
+/// Hides the type of an encoded conf change before it is passed to raft-rs.
 pub(super) fn hide_type(data: &Bytes) -> Bytes {
     replace_tag(data, TYPE_TAG, HIDDEN_TYPE_TAG)
 }
 
-/// For all others.
+/// Restores the type of an encoded conf change that comes from raft-rs.
 pub(super) fn restore_type(data: &Bytes) -> Bytes {
     replace_tag(data, HIDDEN_TYPE_TAG, TYPE_TAG)
 }
 
-/// The same message with another tag in the place of one; as it is if there is none, or if it is no message.
+/// Replaces the tag of the first field that has `tag`. Returns `data` unchanged if there is no such
+/// field or the message is malformed.
 fn replace_tag(data: &Bytes, tag: u8, replacement: u8) -> Bytes {
     let mut offset = 0;
     while offset < data.len() {
@@ -39,7 +40,7 @@ fn replace_tag(data: &Bytes, tag: u8, replacement: u8) -> Bytes {
     data.clone()
 }
 
-/// Where the field that begins here ends.
+/// Returns the end offset of the protobuf field that starts at `offset`.
 fn field_end(data: &[u8], offset: usize) -> Option<usize> {
     let (tag, after) = varint(data, offset)?;
     match tag & 7 {
@@ -82,7 +83,7 @@ mod tests {
             let change = ConfChange::new(1 << 60, kind, 7, Bytes::from_static(b"\x10\x03 {}"));
             let data = Bytes::from(change.encode_to_vec());
             let hidden = hide_type(&data);
-            let read = ConfChange::decode(hidden.clone()).expect("an unknown field is skipped");
+            let read = ConfChange::decode(hidden.clone()).unwrap();
             assert_eq!((read.r#type, read.node_id), (0, 7));
             assert_eq!(read.context, change.context);
             assert_eq!(restore_type(&hidden), data);

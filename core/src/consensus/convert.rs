@@ -1,8 +1,8 @@
-//! Between etcd's raft messages and those of raft-rs: the one place where the two meet.
+//! Conversion between etcd's Raft protobuf types and those of raft-rs.
 //!
-//! The numbers are the same except for one enum: etcd's `ConfChangeType` has 2 = update and 3 = add learner,
-//! raft-rs has 2 = add learner. Bytes from a network or disk are parsed by `quorate-proto` only; `eraftpb` values
-//! are built from the result, never parsed.
+//! Enum values match, except in `ConfChangeType`: etcd has 2 = update and 3 = add learner, while
+//! raft-rs has 2 = add learner. Only `quorate-proto` parses bytes from the network or disk;
+//! `eraftpb` values are built from its results.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,26 +11,26 @@ use raft::eraftpb;
 
 use super::conf_change_tag;
 
-/// Why a message from a peer cannot be given to raft-rs.
+/// The reason that a peer's message cannot be passed to raft-rs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
-    /// The number of a message or entry type that does not exist.
+    /// A message, entry or conf change has an unknown type.
     #[error("unknown {what} {number}")]
     UnknownType {
-        /// Which enum.
+        /// The name of the enum, such as `entry type`.
         what: &'static str,
-        /// The number found.
+        /// The unknown value.
         number: i32,
     },
-    /// The message is of a type that only ever travels inside one member.
+    /// The message type is local to a member and must not come from a peer.
     #[error("message type {0} is local and cannot come from a peer")]
     LocalMessage(i32),
-    /// The message proposes nothing, or asks for a read without saying which: raft-rs would panic.
+    /// A proposal or ReadIndex request has no entries, which would make raft-rs panic.
     #[error("message of type {0} has no entry")]
     NoEntry(i32),
 }
 
-/// An entry for raft-rs; shares the payload, unless it is a change of the members.
+/// Converts an etcd entry to raft-rs. The payload is shared, unless it is a conf change.
 pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertError> {
     let entry_type = match entry.r#type.unwrap_or_default() {
         0 => eraftpb::EntryType::EntryNormal,
@@ -56,7 +56,7 @@ pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertEr
     Ok(converted)
 }
 
-/// An entry from raft-rs; likewise.
+/// Converts a raft-rs entry to etcd's type. The payload is shared, unless it is a conf change.
 pub(super) fn entry_out(entry: &eraftpb::Entry) -> raftpb::Entry {
     let number = entry.get_entry_type() as i32;
     raftpb::Entry {
@@ -67,7 +67,7 @@ pub(super) fn entry_out(entry: &eraftpb::Entry) -> raftpb::Entry {
     }
 }
 
-/// What is in an entry from raft-rs.
+/// Returns the payload of a raft-rs entry in etcd's encoding.
 pub(super) fn payload(entry: &eraftpb::Entry) -> Bytes {
     match entry.get_entry_type() {
         eraftpb::EntryType::EntryConfChange => conf_change_tag::restore_type(&entry.data),
@@ -75,7 +75,7 @@ pub(super) fn payload(entry: &eraftpb::Entry) -> Bytes {
     }
 }
 
-/// The hard state as it is logged.
+/// Converts a raft-rs hard state to etcd's type.
 pub(super) fn hard_state_out(state: &eraftpb::HardState) -> raftpb::HardState {
     raftpb::HardState {
         term: state.term,
@@ -84,7 +84,7 @@ pub(super) fn hard_state_out(state: &eraftpb::HardState) -> raftpb::HardState {
     }
 }
 
-/// The hard state as raft-rs wants it.
+/// Converts an etcd hard state to raft-rs.
 pub(super) fn hard_state_in(state: &raftpb::HardState) -> eraftpb::HardState {
     eraftpb::HardState {
         term: state.term,
@@ -94,7 +94,7 @@ pub(super) fn hard_state_in(state: &raftpb::HardState) -> eraftpb::HardState {
     }
 }
 
-/// The configuration as raft-rs wants it.
+/// Converts an etcd `ConfState` to raft-rs.
 pub(super) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
     eraftpb::ConfState {
         voters: state.voters.clone(),
@@ -103,7 +103,7 @@ pub(super) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
     }
 }
 
-/// The configuration in etcd's form, sorted.
+/// Converts a raft-rs `ConfState` to etcd's type, with sorted IDs.
 pub(super) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();
@@ -113,7 +113,7 @@ pub(super) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
     raftpb::ConfState::simple(sorted(&state.voters), sorted(&state.learners))
 }
 
-/// A snapshot's place in the log, for raft-rs; its content never goes there.
+/// Converts a snapshot's metadata to raft-rs, which never sees snapshot data.
 pub(super) fn snapshot_in(snapshot: &raftpb::Snapshot) -> eraftpb::Snapshot {
     let raftpb::SnapshotMetadata {
         conf_state,
@@ -123,7 +123,7 @@ pub(super) fn snapshot_in(snapshot: &raftpb::Snapshot) -> eraftpb::Snapshot {
     snapshot_at(*index, *term, conf_state_in(conf_state))
 }
 
-/// A snapshot without content.
+/// Builds a raft-rs snapshot that has only metadata.
 pub(super) fn snapshot_at(
     index: u64,
     term: u64,
@@ -140,14 +140,14 @@ pub(super) fn snapshot_at(
     converted
 }
 
-/// A snapshot's place in the log, for a peer.
+/// Converts a raft-rs snapshot's metadata to etcd's type.
 fn snapshot_out(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
     let metadata = snapshot.get_metadata();
     let conf_state = conf_state_out(metadata.get_conf_state());
     raftpb::Snapshot::new(metadata.index, metadata.term, conf_state, Bytes::new())
 }
 
-/// The payload of a conf change that raft-rs may parse: exactly what our own parser understood of it.
+/// Decodes and re-encodes a conf change, so that raft-rs parses only what our own parser accepted.
 fn checked_conf_change(data: &Bytes) -> Result<Bytes, ConvertError> {
     let change =
         raftpb::ConfChange::decode(data.clone()).map_err(|_| ConvertError::UnknownType {
@@ -162,7 +162,8 @@ fn checked_conf_change(data: &Bytes) -> Result<Bytes, ConvertError> {
     })
 }
 
-/// A membership change as raft-rs wants it; `None` for one that does not concern Raft (an update of addresses).
+/// Converts an etcd conf change to raft-rs. Returns `None` for a peer URL update, which does not
+/// affect Raft.
 pub(super) fn conf_change_in(
     change: &raftpb::ConfChange,
 ) -> Result<Option<eraftpb::ConfChange>, ConvertError> {
@@ -185,7 +186,7 @@ pub(super) fn conf_change_in(
     Ok(Some(converted))
 }
 
-/// A peer's message for raft-rs.
+/// Validates a peer's message and converts it to raft-rs.
 pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, ConvertError> {
     let msg_type = message_type_in(message.r#type)?;
     let needs_entry = matches!(
@@ -209,7 +210,7 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     converted.set_msg_type(msg_type);
     converted.context = message.context;
     if is_forwarded(msg_type) {
-        // They belong to no term; raft-rs would panic when it passes one on that says otherwise.
+        // Forwarded messages have no term. raft-rs panics when it forwards a message that has one.
         converted.term = 0;
     }
     let mut entries = message
@@ -218,7 +219,7 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
         .map(entry_in)
         .collect::<Result<Vec<_>, _>>()?;
     if msg_type == eraftpb::MessageType::MsgPropose {
-        // These are the only ones that raft-rs looks into.
+        // Proposed conf changes are the only payloads that raft-rs parses.
         for entry in &mut entries {
             if entry.get_entry_type() == eraftpb::EntryType::EntryConfChange {
                 let change = checked_conf_change(&payload(entry))?;
@@ -233,13 +234,13 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     Ok(converted)
 }
 
-/// Whether a member that does not lead passes such a message on to its leader.
+/// Whether a follower forwards messages of this type to its leader.
 fn is_forwarded(kind: eraftpb::MessageType) -> bool {
     use eraftpb::MessageType::{MsgPropose, MsgReadIndex, MsgTransferLeader};
     matches!(kind, MsgPropose | MsgReadIndex | MsgTransferLeader)
 }
 
-/// A message of raft-rs for a peer.
+/// Converts a raft-rs message to etcd's type.
 pub(super) fn message_out(message: eraftpb::Message) -> raftpb::Message {
     raftpb::Message {
         r#type: message.get_msg_type() as i32,

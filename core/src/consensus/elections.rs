@@ -1,23 +1,26 @@
-//! When a member asks for votes: its timeouts, which raft-rs draws from the system's entropy and a simulation must repeat.
+//! Election timing: early campaigns, and seeded election timeouts that make simulations
+//! reproducible.
 
 use raft::StateRole;
 
 use super::Consensus;
 
 impl Consensus {
-    /// Whether its vote of this term is for itself.
+    /// Whether this member voted for itself in the current term.
     pub(crate) fn has_voted_for_itself(&self) -> bool {
         self.raw.raft.vote == self.member
     }
 
-    /// Does what its timeout would do, unless it has no vote or is being elected.
+    /// Campaigns as if the election timeout had expired, unless this member is not a voter or is
+    /// already a candidate.
     pub(crate) fn start_pre_vote(&mut self) {
         if self.raw.raft.promotable() && self.raw.raft.state != StateRole::Candidate {
             self.campaign();
         }
     }
 
-    /// Replaces the election timeout that raft-rs drew from the system by one drawn from the seed.
+    /// Replaces the election timeout that raft-rs sampled from OS entropy with one derived from the
+    /// seed.
     pub(super) fn reseed(&mut self) {
         let raft = &mut self.raw.raft;
         let current = (raft.term, raft.state);
@@ -32,11 +35,13 @@ impl Consensus {
                 ^ self.timeout_samples.wrapping_mul(0x9e37_79b9_7f4a_7c15),
         );
         let ticks = self.election_ticks + sample % self.election_ticks;
-        raft.set_randomized_election_timeout(usize::try_from(ticks).expect("a small number"));
+        raft.set_randomized_election_timeout(
+            usize::try_from(ticks).expect("the election timeout fits in usize"),
+        );
     }
 }
 
-/// A 64-bit mix (SplitMix64's finaliser): spreads a counter over all bits.
+/// Hashes a 64-bit value with SplitMix64's finalizer.
 fn splitmix64(value: u64) -> u64 {
     let mut mixed = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

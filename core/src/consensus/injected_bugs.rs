@@ -1,4 +1,4 @@
-//! Bugs of the museum that would sit inside of raft-rs, put around it.
+//! Bug injection for bugs that would be inside raft-rs, emulated by altering its inputs and state.
 
 use quorate_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
@@ -8,7 +8,7 @@ use super::{Consensus, conf_change_payload, convert};
 use crate::museum::{Bug, planted, strikes};
 
 impl Consensus {
-    /// A message as a member with a bug takes it.
+    /// Applies the injected bug, if any, to an incoming message.
     pub(super) fn inject_into_message(&mut self, message: eraftpb::Message) -> eraftpb::Message {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
@@ -21,7 +21,7 @@ impl Consensus {
         message
     }
 
-    /// A request for a vote, made to look as good as the comparison by length finds it.
+    /// Rewrites a vote request so that raft-rs decides as if it compared log lengths before terms.
     fn inject_vote_by_length(&self, mut message: eraftpb::Message) -> eraftpb::Message {
         let log = &self.raw.raft.raft_log;
         let (own, own_term) = (log.last_index(), log.last_term());
@@ -33,7 +33,8 @@ impl Consensus {
         message
     }
 
-    /// Whether a leader asks the others before it says what is committed.
+    /// Switches the leader to lease-based reads, which skip the quorum round, if that bug is
+    /// injected.
     fn inject_lease_read(&mut self) {
         let raft = &mut self.raw.raft;
         let needs_quorum = raft.state == raft::StateRole::Leader && !raft.prs().is_singleton();
@@ -43,7 +44,7 @@ impl Consensus {
         };
     }
 
-    /// A leader forgets that a change of the members is under way.
+    /// Makes the leader accept a conf change while another is pending, if that bug is injected.
     pub(super) fn inject_overlapping_change(&mut self, proposed: &[eraftpb::Entry]) {
         let raft = &mut self.raw.raft;
         let is_change =
@@ -56,7 +57,8 @@ impl Consensus {
         }
     }
 
-    /// A leader answers a read by its own clock, or tells what it takes for committed before it has committed anything.
+    /// Injects the stale read bugs: the leader either relies on its lease, or returns a read index
+    /// before its first commit.
     pub(super) fn inject_unconfirmed_read(&mut self, context: &[u8]) {
         self.inject_lease_read();
         let raft = &mut self.raw.raft;
@@ -70,7 +72,7 @@ impl Consensus {
         }
     }
 
-    /// A leader commits what a quorum need not have.
+    /// Makes the leader commit entries that are not safely replicated, if such a bug is injected.
     pub(super) fn inject_early_commit(&mut self) {
         if !self.is_leader() || self.is_removed_leader() {
             return;
@@ -103,7 +105,7 @@ impl Consensus {
         }
     }
 
-    /// How far each voter's log is, by the voters' ids.
+    /// Returns each voter's match index, ordered by member ID.
     fn matched_by_id(&self) -> Vec<u64> {
         let prs = self.raw.raft.prs();
         let mut voters: Vec<_> = prs.conf().voters().ids().iter().collect();
@@ -114,7 +116,7 @@ impl Consensus {
         matched.collect()
     }
 
-    /// Changes of the members bind as soon as they are in the log.
+    /// Applies conf changes as soon as they are appended, if that bug is injected.
     pub(super) fn inject_change_at_append(&mut self, entries: &[eraftpb::Entry]) {
         let is_change = |entry: &&eraftpb::Entry| {
             entry.get_entry_type() == eraftpb::EntryType::EntryConfChange

@@ -1,4 +1,4 @@
-//! The Raft log as raft-rs reads it: a window of entries in memory over the whole log on disk.
+//! The raft-rs `Storage` implementation: a bounded in-memory cache of the tail of the WAL.
 //!
 //! ```text
 //!   first            window_first                       last
@@ -6,9 +6,10 @@
 //!     +-------------------+-------------------------------+
 //! ```
 //!
-//! raft-rs wants to read entries at once. What left the window is asked for with [`Log::take_wanted`] and given
-//! back with [`Log::supply`]; raft-rs then tries again. Terms of all indexes stay in memory, as a handful of
-//! (first index, term) pairs. This module never writes: the node emits what must become durable.
+//! The cached range is called the window. Older entries are read asynchronously: the caller
+//! collects requests with [`Log::take_read_requests`] and delivers the entries with
+//! [`Log::on_fetched`], and raft-rs then retries. The terms of all entries stay in memory as (first
+//! index, term) pairs. This module never writes to disk.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -16,11 +17,11 @@ use std::collections::{BTreeSet, VecDeque};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
-/// Heartbeat intervals without a new entry after which none is kept for followers: they have them all, or are served from
-/// the disk.
+/// The cache is released after this many ticks without an append. By then, followers have caught up
+/// or can be served from the WAL.
 const IDLE_TICKS: u32 = 20;
 
-/// A read of old entries that raft-rs waits for.
+/// A request from raft-rs for entries that must be read from the WAL.
 #[derive(Debug)]
 pub(super) struct ReadRequest {
     pub(super) context: GetEntriesContext,
@@ -29,44 +30,46 @@ pub(super) struct ReadRequest {
     pub(super) bytes_max: u64,
 }
 
-/// The log of one member.
+/// One member's Raft log.
 #[derive(Debug)]
 pub(super) struct Log {
     hard_state: HardState,
     conf_state: ConfState,
-    /// The first index that the disk still has.
+    /// The first index that the WAL still holds.
     first: u64,
     /// Term of the entry just before `first`.
     base_term: u64,
-    /// Contiguous; the first has index `window_first`.
+    /// The cached entries, contiguous from index `window_first`.
     window: VecDeque<Entry>,
     window_first: u64,
     window_bytes: usize,
-    /// Heartbeat intervals since the last append.
+    /// The ticks since the last append.
     idle_ticks: u32,
-    /// (first index, term) of each run of entries with one term, ascending; covers `first..=last`.
+    /// The (first index, term) of each term in `first..=last`, ascending.
     terms: Vec<(u64, u64)>,
-    /// Entries read back from the disk, contiguous; kept until the next answer.
+    /// The contiguous entries from the latest WAL read, kept until the next read completes.
     fetched: Vec<Entry>,
     read_requests: RefCell<Vec<ReadRequest>>,
-    /// Whether a read is on its way; one at a time.
+    /// Whether a WAL read is in progress. Only one runs at a time.
     is_fetching: Cell<bool>,
-    /// The checkpoint that can be sent to a follower; its content lies on the disk.
+    /// The metadata of the checkpoint that can be sent to a follower as a snapshot.
     checkpoint: Option<Snapshot>,
-    /// Followers that no existing checkpoint would help.
+    /// The followers that need a snapshot and cannot use the current checkpoint.
     snapshot_wanted: RefCell<BTreeSet<u64>>,
 }
 
-/// What an entry costs in memory, about: itself, its payload, and what an allocation costs.
+/// Estimates an entry's memory use, including its payload and allocator overhead.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     size_of::<Entry>() + entry.data.len() + 16
 }
 
 impl Log {
-    /// A log after a snapshot. `older` are the entries up to the snapshot that the disk still has, as (first index,
-    /// term) of each run of one term; the term before the first of them is not known, so that one counts as gone. That
-    /// holds for the very first entry, too: a log that was restored from a backup has it, and does not hold what the
-    /// backup holds, so that no member may begin with it.
+    /// Creates a log that continues from a snapshot.
+    ///
+    /// `older` describes the entries up to the snapshot that the WAL still holds, as (first index,
+    /// term) for each term. The first of these counts as compacted, because the term before it is
+    /// unknown. That applies to index 1 too: a WAL restored from a backup starts there but lacks
+    /// the backup's data, so no follower may be initialized from it.
     pub(super) fn new(
         hard_state: HardState,
         conf_state: ConfState,
@@ -112,7 +115,7 @@ impl Log {
         self.window_first + self.window.len() as u64 - 1
     }
 
-    /// Appends entries, cutting off what they overwrite.
+    /// Appends entries, first truncating any existing entries from their start index on.
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(start) = entries.first().map(|entry| entry.index) else {
             return;
@@ -140,7 +143,7 @@ impl Log {
             self.window_bytes += entry_bytes(entry);
         }
         if self.window.is_empty() {
-            // At a start that may be millions.
+            // Reuse the allocation: at startup there may be millions of entries.
             self.window = entries.into();
         } else {
             self.window.extend(entries);
@@ -149,7 +152,7 @@ impl Log {
 
     fn truncate(&mut self, from: u64) {
         while self.last() >= from && !self.window.is_empty() {
-            let entry = self.window.pop_back().expect("not empty");
+            let entry = self.window.pop_back().expect("the window is not empty");
             self.window_bytes -= entry_bytes(&entry);
         }
         while self.terms.last().is_some_and(|&(first, _)| first >= from) {
@@ -166,17 +169,21 @@ impl Log {
         self.conf_state = conf_state;
     }
 
-    /// Lets go of entries up to `applied` while the window is larger than `bytes_max`. At least the last entry stays.
+    /// Evicts entries up to `applied` while the window exceeds `bytes_max`. Always keeps the last
+    /// entry.
     pub(super) fn shrink(&mut self, applied: u64, bytes_max: usize) {
         while self.window_bytes > bytes_max && self.window.len() > 1 && self.window_first <= applied
         {
-            let entry = self.window.pop_front().expect("more than one");
+            let entry = self
+                .window
+                .pop_front()
+                .expect("the window has more than one entry");
             self.window_bytes -= entry_bytes(&entry);
             self.window_first += 1;
         }
     }
 
-    /// One heartbeat interval has passed: gives back the window, up to `applied`, if nothing is appended any more.
+    /// Counts one tick, and evicts all entries up to `applied` once the log has become idle.
     pub(super) fn tick(&mut self, applied: u64) {
         self.idle_ticks = self.idle_ticks.saturating_add(1);
         if self.idle_ticks == IDLE_TICKS {
@@ -186,27 +193,27 @@ impl Log {
         }
     }
 
-    /// The reads of old entries to make now.
+    /// Takes the pending requests for WAL reads.
     pub(super) fn take_read_requests(&mut self) -> Vec<ReadRequest> {
         std::mem::take(&mut *self.read_requests.borrow_mut())
     }
 
-    /// The checkpoint that a follower can get instead of entries; `None` while it is being replaced.
+    /// Sets the checkpoint to send as a snapshot. Pass `None` while it is being replaced.
     pub(super) fn set_checkpoint(&mut self, checkpoint: Option<Snapshot>) {
         self.checkpoint = checkpoint;
     }
 
-    /// The followers that have waited for a checkpoint.
+    /// Takes the IDs of the followers that are waiting for a snapshot.
     pub(super) fn take_snapshot_wanted(&mut self) -> BTreeSet<u64> {
         std::mem::take(&mut *self.snapshot_wanted.borrow_mut())
     }
 
-    /// Whether a follower waits for a checkpoint.
+    /// Whether any follower is waiting for a snapshot.
     pub(super) fn is_snapshot_wanted(&self) -> bool {
         !self.snapshot_wanted.borrow().is_empty()
     }
 
-    /// Starts the log anew after a snapshot.
+    /// Discards all entries and restarts the log after a snapshot at `index`.
     pub(super) fn reset_to_snapshot(&mut self, index: u64, term: u64, conf_state: ConfState) {
         self.conf_state = conf_state;
         self.first = index + 1;
@@ -218,11 +225,13 @@ impl Log {
         self.fetched.clear();
     }
 
-    /// The disk has lost what lies before `kept`, or before the window: a follower that needs it needs a snapshot.
+    /// Marks the entries before `first_retained` as compacted, except those in the window. A
+    /// follower that needs them gets a snapshot.
     pub(super) fn compact_before(&mut self, first_retained: u64) {
         let first_retained = first_retained.min(self.window_first);
         if self.first < first_retained {
-            self.base_term = Storage::term(self, first_retained - 1).expect("in the log");
+            self.base_term =
+                Storage::term(self, first_retained - 1).expect("the index is within the log");
             self.first = first_retained;
             let run = self
                 .terms
@@ -231,16 +240,17 @@ impl Log {
         }
     }
 
-    /// Takes entries that were read from the disk.
+    /// Stores the result of a WAL read.
     pub(super) fn on_fetched(&mut self, entries: Vec<Entry>) {
         self.is_fetching.set(false);
         self.fetched = entries;
     }
 
-    /// Entries of the window in `[low, high)`, at least one, up to about `bytes_max`.
+    /// Returns the cached entries in `[low, high)`: at least one, and up to about `bytes_max`.
     fn window_range(&self, low: u64, high: u64, bytes_max: u64) -> Vec<Entry> {
-        let start = usize::try_from(low - self.window_first).expect("in the window");
-        let count = usize::try_from(high - low).expect("in the window");
+        let start = usize::try_from(low - self.window_first)
+            .expect("an offset in the window fits in usize");
+        let count = usize::try_from(high - low).expect("a range in the window fits in usize");
         take_up_to_bytes(self.window.range(start..start + count), bytes_max)
     }
 
@@ -300,7 +310,7 @@ impl Storage for Log {
         }
         assert!(
             context.can_async(),
-            "applied entries stay in memory until they are applied"
+            "entries stay in memory until they are applied"
         );
         if !self.is_fetching.replace(true) {
             let last = high.min(self.window_first) - 1;
@@ -337,7 +347,8 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _request_index: u64, to: u64) -> Result<Snapshot> {
-        // The entries after it must be there, and a member that it does not name would refuse it.
+        // The log must continue from the checkpoint, and a follower rejects a snapshot whose
+        // configuration does not include it.
         let is_usable = |checkpoint: &&Snapshot| {
             let metadata = checkpoint.get_metadata();
             let members = metadata.get_conf_state();
@@ -454,7 +465,7 @@ mod tests {
         assert_eq!(log.window.len(), 35);
         log.append(vec![entry(36, 4)]);
         (1..IDLE_TICKS).for_each(|_| log.tick(36));
-        assert_eq!(log.window.len(), 36, "it did not rest");
+        assert_eq!(log.window.len(), 36, "the append reset the idle timer");
         log.tick(36);
         assert_eq!((log.window.len(), log.window.capacity()), (1, 1));
         log.append(vec![entry(37, 4)]);

@@ -1,21 +1,27 @@
-//! Consensus: raft-rs behind a seam that speaks etcd's types and withholds what is not yet durable.
+//! A wrapper around raft-rs that uses etcd's message types and withholds messages until they are
+//! safe to send.
 //!
-//! [`Consensus`] owns the raft group of one member: the log, the term and vote, the followers' progress. It decides
-//! when a message may leave and which entries are committed; it never applies an entry and never looks into one.
+//! [`Consensus`] owns one member's Raft state: the log, the term and vote, and the followers'
+//! progress. It decides when a message may be sent and which entries are committed. It never
+//! applies entries.
 //!
-//! raft-rs hands out numbered `Ready`s. Each one that changes the log or the vote becomes a [`Write`]; its messages
-//! wait here until the driver reports that write, except those that promise nothing about this member's disk. A
-//! leader's appends leave at once, in parallel with its own sync (Raft thesis, 10.2.1).
+//! raft-rs produces numbered `Ready` batches. Each batch that changes the log or the vote becomes a
+//! [`Write`], and its messages are held until the driver reports that write as durable. Messages
+//! that do not depend on local durability are exempt. In particular, a leader sends appends in
+//! parallel with its own fsync (Raft thesis, 10.2.1).
 //!
 //! ```text
-//!   Ready 7 --- Write 4 --.                     Written(4)
-//!   Ready 8 (no write) ---+-- in_flight [7:4, 8:4] ------> on_persist_ready(8), then the messages of 7 and 8
+//!   Ready 7 --- Write 4 --.                       Written(4)
+//!   Ready 8 (no write) ---+-- in_flight [7:4, 8:4] ------> on_persist_ready(8), send 7 and 8
 //! ```
 //!
-//! Three traps of raft-rs 0.7 are closed here: its election timeouts come from the operating system's entropy
-//! (replaced after every call by [`Consensus::reseed`]), a single voter that steps down with a write in flight
-//! panics when it elects itself (it does not tick until the write is durable), and a leader drops a read request
-//! before its first commit (held back until then).
+//! This module works around three problems in raft-rs 0.7:
+//!
+//! - Election timeouts come from OS entropy, so [`Consensus::reseed`] replaces them after every
+//!   call.
+//! - A sole voter that steps down with a write in flight panics when it elects itself, so it does
+//!   not tick until the write is durable.
+//! - A leader drops ReadIndex requests before its first commit, so they are deferred until then.
 
 mod check;
 mod commit_notify;
@@ -52,37 +58,38 @@ use crate::boundary::{Config, Output, SnapshotRecord, Write};
 use crate::museum::{self, Bug};
 use crate::types::{Index, MemberId, Term, WriteNumber};
 
-/// Appends in flight to one follower; etcd's value.
+/// The maximum number of pipelined appends to one follower, as in etcd.
 const APPENDS_IN_FLIGHT_MAX: usize = 512;
-/// Committed entries handed to apply in one step, in bytes.
+/// The size limit for the committed entries that one step returns.
 const COMMITTED_BYTES_PER_STEP_MAX: u64 = 16 << 20;
 
-/// Where consensus begins.
+/// The recovered Raft state that [`Consensus`] starts from.
 #[derive(Debug)]
 pub(crate) struct InitialState {
     pub(crate) hard_state: raftpb::HardState,
     pub(crate) conf_state: raftpb::ConfState,
-    /// The log up to here is part of the state.
+    /// The index of the last entry that the snapshot covers.
     pub(crate) snapshot_index: Index,
     pub(crate) snapshot_term: Term,
     /// Entries after the snapshot, oldest first.
     pub(crate) entries: Vec<eraftpb::Entry>,
-    /// Entries up to the snapshot that the disk still has: (first index, term) of each run of one term.
+    /// The entries up to the snapshot that the WAL still holds, as (first index, term) for each
+    /// term.
     pub(crate) older: Vec<(Index, Term)>,
 }
 
-/// What one step of consensus brought.
+/// The results of one call to [`Consensus::step`].
 #[derive(Debug, Default)]
 pub(crate) struct StepOutcome {
-    /// The log has begun anew after the snapshot that was received: the state is the image's from here on.
+    /// Whether the log was reset to a received snapshot, whose state the node must now adopt.
     pub(crate) is_restored: bool,
     /// Entries to apply, in order.
     pub(crate) committed: Vec<eraftpb::Entry>,
-    /// (context, index) of reads whose leadership is confirmed.
+    /// The (context, read index) of each ReadIndex request that a quorum has confirmed.
     pub(crate) reads: Vec<(Bytes, Index)>,
 }
 
-/// A `Ready` whose messages wait for a write.
+/// A `Ready` whose messages are held until a WAL write is durable.
 #[derive(Debug)]
 struct PendingReady {
     ready: u64,
@@ -90,37 +97,39 @@ struct PendingReady {
     messages: Vec<eraftpb::Message>,
 }
 
-/// The raft group of one member.
+/// One member's Raft state machine.
 pub(crate) struct Consensus {
     raw: RawNode<Log>,
     member: u64,
     seed: u64,
     election_ticks: u64,
-    /// Draws of the election timeout so far.
+    /// The number of election timeouts sampled so far.
     timeout_samples: u64,
-    /// (term, role) after the previous call, to see changes.
+    /// The term and role when the election timeout was last sampled, to detect changes.
     last_term_and_role: (u64, StateRole),
     in_flight: VecDeque<PendingReady>,
-    /// The last write that was emitted.
+    /// The last write emitted to the driver.
     last_write: WriteNumber,
-    /// The last write that must be synced before what follows it may leave.
+    /// The last write that requires an fsync. Later messages are held until it is durable.
     last_sync_write: WriteNumber,
     /// The last write known to be durable.
     last_durable_write: WriteNumber,
-    /// A hard state whose only news is the commit index: goes out with the next write.
+    /// A hard state that is not yet in the WAL. If only its commit index changed, it waits for the
+    /// next write.
     commit_unwritten: Option<raftpb::HardState>,
-    /// Reads of followers that came before this leader's first commit.
+    /// Followers' ReadIndex requests that arrived before this leader's first commit.
     deferred_reads: Vec<eraftpb::Message>,
-    /// Reads that followers have asked for while this member led.
+    /// The number of ReadIndex requests received from followers, used to make their contexts
+    /// unique.
     read_sequence: u64,
-    /// What followers proposed while no leader took it.
+    /// Leadership transfer state, including the forwarded proposals that wait for a leader.
     transfer: TransferState,
     notifier: CommitNotifier,
-    /// Sending entries that were read back, when they arrive.
+    /// The raft-rs operation to resume when the pending WAL read completes.
     fetch_context: Option<raft::GetEntriesContext>,
-    /// Entries from here on are kept on the disk whatever is purged.
+    /// The first index that WAL purges have retained.
     retained_from: Index,
-    /// A snapshot that raft has taken, until its `Ready` comes.
+    /// A snapshot that raft-rs has accepted but not yet returned in a `Ready`.
     accepted: Option<AcceptedSnapshot>,
     /// A snapshot that is being installed.
     restoring: Option<RestoringSnapshot>,
@@ -220,7 +229,7 @@ impl Consensus {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// The first index that the log on disk has.
+    /// Returns the first index that can still be read from the log.
     pub(crate) fn first_index(&self) -> Index {
         Index(self.raw.store().first())
     }
@@ -230,9 +239,9 @@ impl Consensus {
         self.raw.raft.commit_to_current_term() || museum::planted(Bug::ReadBeforeFirstCommit)
     }
 
-    /// Whether this leader may say what is committed: it knows since its first commit in this term, and a leader that
-    /// was removed has no member to ask. raft-rs would believe it where a single voter is left: that one may have gone
-    /// on alone.
+    /// Whether this leader can serve ReadIndex requests: it must have committed an entry in its
+    /// term and still be a member. With one voter left, raft-rs would let a removed leader skip the
+    /// quorum round, although that voter may have moved on alone.
     pub(crate) fn can_confirm_reads(&self) -> bool {
         self.has_committed_in_term() && !self.is_removed_leader()
     }
@@ -246,7 +255,7 @@ impl Consensus {
         self.raw.raft.prs().conf().voters().contains(member.0)
     }
 
-    /// One heartbeat interval has passed.
+    /// Advances Raft's logical clock by one heartbeat interval.
     pub(crate) fn tick(&mut self) {
         self.expire_held();
         let applied = self.raw.raft.raft_log.applied;
@@ -258,18 +267,18 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Becomes leader without waiting for a timeout; for a group of one.
+    /// Starts an election without waiting for the election timeout.
     pub(crate) fn campaign(&mut self) {
         if self.must_wait_for_disk() || self.is_leader() {
             return;
         }
-        // It fails only for a member that may not campaign yet; the election timeout tries again.
+        // This fails only if the member may not campaign yet. The election timeout then retries.
         let _ = self.raw.campaign();
         self.reseed();
     }
 
-    /// A single voter with a write in flight must not elect itself, nor anybody with a snapshot in flight: raft-rs
-    /// would panic.
+    /// Whether campaigning would make raft-rs panic: either a sole voter has unsynced entries, or a
+    /// snapshot is being installed.
     fn must_wait_for_disk(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_unsynced_sole_voter =
@@ -277,7 +286,8 @@ impl Consensus {
         is_unsynced_sole_voter || self.is_restoring()
     }
 
-    /// Takes a message of another member. Messages that make no sense here are dropped, as a network would.
+    /// Handles a message from a peer. Messages that cannot be handled in the current state are
+    /// dropped, which Raft tolerates.
     pub(crate) fn receive(&mut self, message: raftpb::Message) -> Result<(), ConvertError> {
         let message = convert::message_in(message)?;
         let kind = message.get_msg_type();
@@ -309,7 +319,8 @@ impl Consensus {
         #[cfg(feature = "museum")]
         let message = self.inject_into_message(message);
         let message = self.with_unique_context(message);
-        // A refused message (a dropped proposal, an unknown sender) is a lost message to its sender.
+        // To its sender, a rejected message (dropped proposal, unknown peer) looks like message
+        // loss.
         let is_accepted = self.raw.step(message).is_ok();
         if is_read || kind == eraftpb::MessageType::MsgPropose {
             self.mark_waiting(from, is_accepted && !is_read);
@@ -318,7 +329,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Begins a read; `context` must never have been used before (etcd#20418). It may get no answer.
+    /// Starts a ReadIndex request, which may get no response. `context` must never have been used
+    /// before (etcd#20418).
     pub(crate) fn read_index(&mut self, context: Vec<u8>) {
         assert!(
             !self.is_leader() || self.has_committed_in_term(),
@@ -335,7 +347,7 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Changes the configuration; called when the change is applied.
+    /// Updates the Raft configuration. Called when a conf change entry is applied.
     pub(crate) fn apply_conf_change(
         &mut self,
         change: &raftpb::ConfChange,
@@ -344,13 +356,13 @@ impl Consensus {
         let state = self
             .raw
             .apply_conf_change(&change)
-            .expect("membership has accepted the change");
+            .expect("the conf change was validated against the membership");
         self.raw.mut_store().set_conf_state(state.clone());
         self.reseed();
         Ok(convert::conf_state_out(&state))
     }
 
-    /// The configuration that binds now.
+    /// Returns the active Raft configuration.
     pub(crate) fn conf_state(&self) -> raftpb::ConfState {
         let state = self.raw.raft.prs().conf().to_conf_state();
         raftpb::ConfState {
@@ -360,7 +372,7 @@ impl Consensus {
         }
     }
 
-    /// Everything up to this write is durable: what waited for it may go.
+    /// Marks all writes up to `number` as durable and sends the messages that were held for them.
     pub(crate) fn on_written(&mut self, number: WriteNumber, out: &mut Vec<Output>) {
         assert!(
             number <= self.last_write,
@@ -382,7 +394,7 @@ impl Consensus {
         }
     }
 
-    /// Emits a write of entries that are in the log already (those of a bootstrap).
+    /// Emits the WAL write for the bootstrap entries, which are already in the in-memory log.
     pub(crate) fn write_bootstrap(
         &mut self,
         entries: Vec<raftpb::Entry>,
@@ -400,8 +412,8 @@ impl Consensus {
         }));
     }
 
-    /// Emits the record of a checkpoint with a hard state that makes it valid (commit >= its index). Entries before
-    /// `purge_before` may go then.
+    /// Emits a checkpoint's snapshot record, with a hard state that makes it valid (commit >= its
+    /// index). Entries before `purge_before` may be purged once the write is durable.
     pub(crate) fn write_snapshot_record(
         &mut self,
         record: SnapshotRecord,
@@ -423,7 +435,7 @@ impl Consensus {
         out.push(Output::Write(write));
     }
 
-    /// Does what is ready. `None` when there is nothing more to do until the next input.
+    /// Processes one raft-rs `Ready`. Returns `None` if there is no work until the next input.
     pub(crate) fn step(&mut self, out: &mut Vec<Output>) -> Option<StepOutcome> {
         if !self.deferred_reads.is_empty() && (!self.is_leader() || self.has_committed_in_term()) {
             let held = std::mem::take(&mut self.deferred_reads);
@@ -458,7 +470,7 @@ impl Consensus {
         Some(progress)
     }
 
-    /// Makes the log changes of a `Ready` durable and keeps back the messages that depend on it.
+    /// Emits the WAL write for a `Ready` and holds the messages that depend on it.
     fn persist_ready(&mut self, mut ready: raft::Ready, out: &mut Vec<Output>) {
         let entries = ready.take_entries();
         #[cfg(feature = "museum")]
@@ -483,7 +495,7 @@ impl Consensus {
                 let index = record.index.0;
                 assert!(
                     write.hard_state.is_some_and(|state| state.commit >= index),
-                    "a snapshot is committed"
+                    "the hard state commits the snapshot's index"
                 );
                 self.restoring = Some(RestoringSnapshot {
                     index,
@@ -530,21 +542,23 @@ impl Consensus {
         }
     }
 
-    /// The state machine has applied everything up to here.
+    /// Reports that entries up to `index` are applied, and trims the log cache to
+    /// `window_bytes_max`.
     pub(crate) fn on_applied(&mut self, index: Index, window_bytes_max: usize) {
         self.raw.advance_apply_to(index.0);
         self.raw.mut_store().shrink(index.0, window_bytes_max);
     }
 
-    /// What these `Ready`s changed is durable.
+    /// Tells raft-rs that every `Ready` up to number `ready` is durable.
     fn mark_persisted(&mut self, ready: u64) {
         if !self.is_removed_leader() {
             self.raw.on_persist_ready(ready);
         }
     }
 
-    /// A leader that was removed is in no quorum any more: whenever something is committed, raft-rs would look for its
-    /// progress, and panic. Its heartbeats still tell the others that the removal is committed.
+    /// Whether this member is still leader after its own removal. raft-rs has no progress record
+    /// for such a leader and would panic on the next commit. Its heartbeats still tell the
+    /// followers that the removal is committed.
     fn is_removed_leader(&self) -> bool {
         self.is_leader() && self.raw.raft.prs().get(self.member).is_none()
     }
@@ -558,8 +572,8 @@ impl Consensus {
     }
 }
 
-/// Whether a follower's message may leave before its disk is done: it makes no statement about term, vote or log
-/// that a crash could take back. These are the ones that etcd's raft sends at once, too.
+/// Whether a follower may send `message` before its WAL is synced. These messages make no claim
+/// about term, vote or log that a crash could invalidate. etcd's Raft also sends them immediately.
 fn can_send_before_sync(message: &eraftpb::Message) -> bool {
     use eraftpb::MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex, MsgReadIndexResp};
     matches!(
@@ -580,12 +594,12 @@ fn send(mut message: eraftpb::Message, out: &mut Vec<Output>) {
     });
 }
 
-/// The encoded change of the members that an entry holds.
+/// Returns an entry's encoded `ConfChange` in etcd's format.
 pub(crate) fn conf_change_payload(entry: &eraftpb::Entry) -> Bytes {
     convert::payload(entry)
 }
 
-/// Entries as the log of consensus holds them.
+/// Converts etcd's entries to raft-rs entries.
 pub(crate) fn entries_in(entries: Vec<raftpb::Entry>) -> Result<Vec<eraftpb::Entry>, ConvertError> {
     let mut converted = Vec::with_capacity(entries.len());
     for entry in entries {

@@ -1,4 +1,4 @@
-//! Entries that are on the disk only, read back for followers that lag.
+//! Asynchronous WAL reads of evicted entries, for followers that lag.
 
 use quorate_proto::raftpb;
 
@@ -7,7 +7,7 @@ use crate::boundary::Output;
 use crate::types::Index;
 
 impl Consensus {
-    /// Asks for old entries that a follower needs.
+    /// Emits a WAL read for each range of evicted entries that a follower needs.
     pub(crate) fn request_old_entries(&mut self, out: &mut Vec<Output>) {
         for request in self.raw.mut_store().take_read_requests() {
             out.push(Output::ReadEntries {
@@ -19,7 +19,7 @@ impl Consensus {
         }
     }
 
-    /// Old entries came back from the disk.
+    /// Passes the result of a WAL read to raft-rs.
     pub(crate) fn on_entries_read(&mut self, first: Index, entries: Vec<raftpb::Entry>) {
         let mut converted = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -29,7 +29,7 @@ impl Consensus {
                 _ => break,
             }
         }
-        // A term that differs would mean that the entries were overwritten meanwhile: those are not this log's.
+        // An entry with a different term was overwritten during the read.
         converted
             .retain(|entry| raft::Storage::term(self.raw.store(), entry.index) == Ok(entry.term));
         if converted.is_empty() {

@@ -1,4 +1,4 @@
-//! What members put into the log: requests, and changes of the members.
+//! Submits proposals (requests and conf changes) to Raft.
 
 use bytes::Bytes;
 use raft::eraftpb;
@@ -7,12 +7,12 @@ use super::{Consensus, conf_change_tag};
 use crate::museum::{self, Bug};
 use crate::types::{Index, MemberId, Term};
 
-/// What is to be put into the log.
+/// The payload of a log entry to propose.
 #[derive(Clone, Debug)]
 pub(crate) enum Proposal {
     /// An encoded request.
     Request(Bytes),
-    /// An encoded change of the members.
+    /// An encoded `ConfChange`.
     Change(Bytes),
 }
 
@@ -27,10 +27,10 @@ impl Consensus {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Puts entries into the log in one step, here or at the leader. `false`: there is no leader that takes them
-    /// now, and nothing happened.
+    /// Proposes a batch of entries, forwarding it if this member is a follower. Returns `false`,
+    /// without proposing any, if no leader can accept them yet.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
-        // A leader that was removed takes nothing, and does not say so: what it is sent is lost.
+        // A leader that has been removed silently drops proposals.
         let is_member = |leader: MemberId| self.raw.raft.prs().get(leader.0).is_some();
         if !self.leader().is_some_and(is_member) {
             return false;
@@ -55,8 +55,8 @@ impl Consensus {
         accepted
     }
 
-    /// Whether a change of the members that was proposed now would be dropped: the one before it is not applied yet, or
-    /// this leader does not know yet whether there is one.
+    /// Whether raft-rs would drop a new conf change: either the previous one is not applied yet, or
+    /// this new leader cannot yet rule out a pending one.
     pub(crate) fn has_pending_change(&self) -> bool {
         self.is_leader()
             && self.raw.raft.has_pending_conf()

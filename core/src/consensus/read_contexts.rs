@@ -1,9 +1,11 @@
-//! The contexts under which followers ask what is committed.
+//! Makes the ReadIndex contexts of followers unique, so duplicated requests cannot cause stale
+//! reads.
 //!
-//! raft-rs tells rounds of heartbeats apart by the context that the follower has chosen. A request that the network brings
-//! once more would begin a second round under the name of the first. Answers to the first that are still on their way would
-//! then confirm it, and with it all reads that came in between (etcd#20418). So while a request is inside of raft-rs, its
-//! context begins with a number that no other has.
+//! raft-rs identifies a heartbeat round by the context that the follower chose. A request
+//! duplicated by the network would start a second round with the same context. Delayed responses to
+//! the first round would then confirm the second, along with every read that arrived in between
+//! (etcd#20418). The leader therefore prefixes each context with a sequence number while the
+//! request is inside raft-rs.
 
 use bytes::{BufMut as _, BytesMut};
 use raft::eraftpb::{Message, MessageType};
@@ -14,7 +16,8 @@ use crate::museum::{self, Bug};
 const PREFIX_BYTES: usize = size_of::<u64>();
 
 impl Consensus {
-    /// A message as raft-rs gets it: a request of a follower, for this leader, has a context of its own.
+    /// On the leader, prefixes the context of a follower's ReadIndex request with a sequence
+    /// number. Other messages are returned unchanged.
     pub(super) fn with_unique_context(&mut self, mut message: Message) -> Message {
         if message.get_msg_type() != MessageType::MsgReadIndex || !self.is_leader() {
             return message;
@@ -32,7 +35,7 @@ impl Consensus {
     }
 }
 
-/// An answer as its follower knows it.
+/// Removes the sequence number from a ReadIndex response, restoring the follower's context.
 pub(super) fn strip_prefix(message: &mut Message) {
     if message.get_msg_type() == MessageType::MsgReadIndexResp {
         for entry in message.entries.iter_mut() {

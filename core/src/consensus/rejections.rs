@@ -1,15 +1,16 @@
-//! Rejections of appends that come late.
+//! Filters stale append rejections before raft-rs sees them.
 //!
-//! While raft-rs looks for the place where a follower's log ends, it goes back to wherever a rejection points, even if the
-//! follower has acknowledged more meanwhile. A rejection that was overtaken, or came twice, would have what the follower
-//! holds sent once more, or an image if the log does not reach back that far.
+//! While probing a follower, raft-rs rewinds to the index that a rejection hints at, even if the
+//! follower has since acknowledged more. A reordered or duplicated rejection would then resend
+//! entries that the follower already has, or trigger a snapshot if they are compacted.
 
 use raft::{ProgressState, eraftpb};
 
 use super::Consensus;
 
 impl Consensus {
-    /// The message as far as it is news: a rejection says nothing about what was acknowledged after it.
+    /// Drops a rejection at or below the follower's match index, and raises a hint that points
+    /// below it. Other messages are returned unchanged.
     pub(super) fn filter_stale_rejection(
         &self,
         mut message: eraftpb::Message,
@@ -21,7 +22,7 @@ impl Consensus {
             return Some(message);
         };
         if progress.state == ProgressState::Replicate {
-            return Some(message); // There raft-rs minds it.
+            return Some(message); // In this state, raft-rs ignores stale rejections itself.
         }
         if message.index <= progress.matched {
             return None;

@@ -1,12 +1,13 @@
-//! Snapshots in consensus: which checkpoint a follower can get, and what happens to the log when one arrives.
+//! The Raft side of snapshots: offers the checkpoint to followers, and resets the log when a
+//! snapshot arrives.
 //!
 //! ```text
-//!   leader     entries gone ─► wants a checkpoint ─► offered ─► MsgSnap leaves ─► the driver says how it went
-//!   follower   MsgSnap + image ─► raft restores ─► log anew, Write{install, record} ─► Written ─► acknowledged
+//!   leader    entries compacted ─► checkpoint offered ─► MsgSnap sent ─► result reported
+//!   follower  MsgSnap + file ─► log reset ─► Write{install, record} ─► Written ─► acknowledged
 //! ```
 //!
-//! Between the restoring and its write raft-rs has not yet applied what its log begins after, and would panic if it
-//! campaigned then: it does not tick, and no message can make it.
+//! Until the snapshot's write is durable, raft-rs considers the snapshot unapplied and would panic
+//! if it campaigned. Ticks and `MsgTimeoutNow` are therefore ignored during that time.
 
 use quorate_proto::raftpb;
 use raft::eraftpb;
@@ -16,14 +17,14 @@ use crate::boundary::SnapshotRecord;
 use crate::checkpoint::Install;
 use crate::types::{Index, MemberId, WriteNumber};
 
-/// A snapshot that raft has taken, on its way into the log.
+/// A snapshot that raft-rs has accepted, and whose WAL write has not been emitted yet.
 #[derive(Debug)]
 pub(super) struct AcceptedSnapshot {
     pub(super) record: SnapshotRecord,
     pub(super) install: Install,
 }
 
-/// A snapshot whose write is under way.
+/// A snapshot whose WAL write is in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RestoringSnapshot {
     pub(super) index: u64,
@@ -31,8 +32,8 @@ pub(super) struct RestoringSnapshot {
 }
 
 impl Consensus {
-    /// The checkpoint that can be sent: the one on the disk. `None` while it is being replaced. Followers that have
-    /// waited for it are tried again.
+    /// Makes the on-disk checkpoint available as a snapshot and retries the followers that wait for
+    /// one. Pass `None` while the checkpoint is being replaced.
     pub(crate) fn offer_checkpoint(&mut self, record: Option<&SnapshotRecord>) {
         let checkpoint = record.map(|record| {
             let members = convert::conf_state_in(&record.conf_state);
@@ -49,12 +50,12 @@ impl Consensus {
         }
     }
 
-    /// Whether a follower waits for a checkpoint that would do for it.
+    /// Whether a follower needs a newer checkpoint than the current one.
     pub(crate) fn wants_checkpoint(&self) -> bool {
         self.is_leader() && self.raw.store().is_snapshot_wanted()
     }
 
-    /// Whether the present checkpoint is about to be sent.
+    /// Whether raft-rs has queued a snapshot message for the current checkpoint.
     pub(crate) fn is_sending_checkpoint(&self) -> bool {
         let is_snapshot = |message: &eraftpb::Message| {
             message.get_msg_type() == eraftpb::MessageType::MsgSnapshot
@@ -62,7 +63,7 @@ impl Consensus {
         self.raw.raft.msgs.iter().any(is_snapshot)
     }
 
-    /// How the sending of a snapshot ended.
+    /// Reports to raft-rs whether a snapshot transfer succeeded.
     pub(crate) fn report_snapshot(&mut self, to: MemberId, done: bool) {
         let status = if done {
             raft::SnapshotStatus::Finish
@@ -73,24 +74,27 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Whether a snapshot is on its way into the log.
+    /// Whether a received snapshot is being installed.
     pub(crate) fn is_restoring(&self) -> bool {
         self.accepted.is_some() || self.restoring.is_some()
     }
 
-    /// Takes a snapshot of the leader, whose image this is. Gives the image back if raft has no use for it: this
-    /// member is as far already, or the sender leads no more.
+    /// Passes a received snapshot to raft-rs. Returns `install` as the error if raft-rs ignores it,
+    /// because this member is already up to date or the sender is no longer the leader.
     pub(crate) fn receive_snapshot(
         &mut self,
         message: raftpb::Message,
         record: SnapshotRecord,
         install: Install,
     ) -> Result<(), Install> {
-        assert!(!self.is_restoring(), "one snapshot at a time");
+        assert!(
+            !self.is_restoring(),
+            "only one snapshot is installed at a time"
+        );
         let Ok(message) = convert::message_in(message) else {
             return Err(install);
         };
-        // A refused message is a lost one to its sender.
+        // To its sender, a rejected message looks like message loss.
         let _ = self.raw.step(message);
         self.reseed();
         if self.raw.raft.raft_log.unstable_snapshot().is_none() {
@@ -100,9 +104,12 @@ impl Consensus {
         Ok(())
     }
 
-    /// The log begins anew after the snapshot of this `Ready`.
+    /// Resets the log to the snapshot in `ready`.
     pub(super) fn restart_log(&mut self, ready: &raft::Ready) -> AcceptedSnapshot {
-        let accepted = self.accepted.take().expect("raft has no other snapshot");
+        let accepted = self
+            .accepted
+            .take()
+            .expect("raft-rs only restores a snapshot that was accepted");
         let metadata = ready.snapshot().get_metadata();
         assert_eq!(
             metadata.index, accepted.record.index.0,
@@ -115,7 +122,7 @@ impl Consensus {
         accepted
     }
 
-    /// The write of a snapshot is durable: for raft, too, everything up to it is applied now.
+    /// Marks the snapshot as applied in raft-rs if write `number` has made it durable.
     pub(super) fn finish_restore(&mut self, number: WriteNumber) {
         if let Some(done) = self
             .restoring
@@ -125,7 +132,8 @@ impl Consensus {
         }
     }
 
-    /// How far a member's log is known to be, for the leader; `None` if it has no such member or does not lead.
+    /// Returns a member's match index, or `None` if the member is unknown or this node is not the
+    /// leader.
     pub(crate) fn matched(&self, member: MemberId) -> Option<Index> {
         let progress = self.raw.raft.prs().get(member.0);
         progress

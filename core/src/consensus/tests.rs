@@ -1,4 +1,4 @@
-//! One member's consensus with the others played by hand: answers that come late, writes that take long.
+//! Tests of one member's Raft layer against scripted peers, with delayed messages and slow writes.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use super::*;
 use crate::boundary::RequestIds;
 use crate::types::{ClusterId, Time};
 
-/// Member 1 of three, whose log has this many entries of term 1, all durable, one of which goes into each append.
+/// Creates member 1 of three, with `entries` durable entries of term 1. Each append carries one
+/// entry.
 fn member(entries: u64) -> Consensus {
     let config = Config {
         member: MemberId(1),
@@ -55,7 +56,7 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry::normal(term, index, Bytes::from_static(b"x"))
 }
 
-/// A message from another member.
+/// Builds a message from a peer to member 1.
 fn message(kind: MessageType, from: u64, term: u64) -> Message {
     Message {
         r#type: kind.into(),
@@ -67,7 +68,7 @@ fn message(kind: MessageType, from: u64, term: u64) -> Message {
 }
 
 impl Consensus {
-    /// Everything that leaves now.
+    /// Steps until idle, checks the invariants and returns the outputs.
     fn drain(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
         while self.step(&mut out).is_some() {}
@@ -87,7 +88,7 @@ impl Consensus {
         out
     }
 
-    /// Makes it the leader of term 2.
+    /// Makes this member the leader of term 2.
     fn elect(&mut self) {
         self.campaign();
         self.drain();
@@ -97,7 +98,7 @@ impl Consensus {
     }
 }
 
-/// What is sent to a member: (kind, index).
+/// Returns the (type, index) of each message sent to `receiver`.
 fn sent(out: &[Output], receiver: u64) -> Vec<(MessageType, u64)> {
     let sent = out.iter().filter_map(|output| match output {
         Output::Send { to, message } if to.0 == receiver => {
@@ -128,7 +129,7 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
         });
     }
     leader.report_unreachable(MemberId(2));
-    // The same place is tried once more, and this is the answer to the first try.
+    // The leader is probing again when a duplicate of the first rejection arrives.
     let out = leader.deliver(rejection);
     assert!(
         sent(&out, 2).iter().all(|(_, index)| *index >= 10),
@@ -193,7 +194,7 @@ fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_dur
 fn append_response_at_index_0_does_not_end_probing() {
     let mut leader = member(10);
     leader.elect();
-    // What a member says to a leader of an earlier term.
+    // A member sends this empty response to a leader of an earlier term.
     leader.deliver(message(MessageType::MsgAppResp, 2, 2));
     let progress = leader.raw.raft.prs().get(2).unwrap();
     assert_eq!(
@@ -202,7 +203,7 @@ fn append_response_at_index_0_does_not_end_probing() {
     );
 }
 
-/// An append of entries after the one at `index`, of term `log_term`.
+/// Builds an append whose previous entry has the given `index` and `log_term`.
 fn append(from: u64, term: u64, (index, log_term): (u64, u64), entries: Vec<Entry>) -> Message {
     Message {
         index,
@@ -218,7 +219,7 @@ fn earlier_write_does_not_acknowledge_overwritten_and_reappended_entries() {
     let accepted = (MessageType::MsgAppResp, 2);
     follower.deliver(append(2, 2, (1, 1), vec![entry(2, 2)]));
     follower.deliver(append(3, 3, (1, 1), vec![entry(2, 3)]));
-    // The first leader is back, with the entry that it had.
+    // The first leader is reelected and resends its original entry.
     follower.deliver(append(2, 4, (1, 1), vec![entry(2, 2), entry(3, 4)]));
     let first = follower.written(1);
     assert!(
@@ -246,7 +247,7 @@ fn vote_requests_wait_until_the_log_is_durable() {
     assert_eq!(sent(&outputs, 3)[0], (MessageType::MsgVote, 2));
 }
 
-/// The contexts of reads that are confirmed now, and those of the heartbeats that leave.
+/// Steps until idle. Returns the contexts of the confirmed reads and those of the heartbeats sent.
 fn confirmed(member: &mut Consensus) -> (Vec<Bytes>, Vec<Bytes>) {
     let (mut out, mut reads) = (Vec::new(), Vec::new());
     while let Some(progress) = member.step(&mut out) {
@@ -292,7 +293,7 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
     leader.read_index(b"second".to_vec());
     leader.receive(request).unwrap();
     let (_, later) = confirmed(&mut leader);
-    // Sent before the second read came.
+    // This response belongs to a round that started before the second read arrived.
     leader.receive(response(2, &rounds[0])).unwrap();
     assert_eq!(confirmed(&mut leader).0, Vec::<Bytes>::new());
     leader.receive(response(2, &later[0])).unwrap();
@@ -303,7 +304,7 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
 fn commit_index_is_piggybacked_unless_a_follower_waits() {
     let mut leader = member(1);
     leader.elect();
-    // Of each message: (receiver, entries, commit index).
+    // Returns the (receiver, entry count, commit index) of each message sent.
     let notified = |leader: &mut Consensus, now: Time| {
         leader.notify_commit(now);
         let out = leader.drain().into_iter();
@@ -355,7 +356,15 @@ fn unreadable_entries_are_not_requested_again() {
     member.raw.mut_store().shrink(7, 0);
     member.retained_from = Index(3);
     member.on_entries_read(Index(2), Vec::new());
-    assert_eq!(member.first_index(), Index(3), "these were purged");
+    assert_eq!(
+        member.first_index(),
+        Index(3),
+        "earlier entries were purged"
+    );
     member.on_entries_read(Index(3), Vec::new());
-    assert_eq!(member.first_index(), Index(8), "only memory is left");
+    assert_eq!(
+        member.first_index(),
+        Index(8),
+        "only the cached entries remain"
+    );
 }

@@ -1,12 +1,13 @@
-//! Handing over leadership: the choice of a successor, and what becomes of proposals meanwhile.
+//! Leadership transfer: chooses the transferee and buffers forwarded proposals in the meantime.
 //!
-//! raft-rs drops what is proposed to a leader that hands over, or passed on to a member that knows no leader any more,
-//! without an error: the client of a follower that has passed its proposal on would wait until its time is over. What
-//! followers send is held here until there is a leader again that can take it.
+//! raft-rs silently drops proposals that reach a leader during a transfer, or a member that knows
+//! no leader. The client of the forwarding follower would then wait until its request times out.
+//! This module holds such proposals until a leader can accept them.
 //!
-//! A leader that is to be removed hands over first, and the removal goes to its successor (Raft thesis, 4.2.2, has the
-//! leader step down afterwards; the others then wait for an election timeout, as with etcd). It tries that once a term:
-//! where no successor is fit, it is removed all the same.
+//! A leader that is about to be removed first transfers leadership, and its successor proposes the
+//! removal. (In etcd and the Raft thesis, 4.2.2, the leader steps down afterward, which costs an
+//! election timeout.) The transfer is attempted once per term. Without a suitable transferee, the
+//! leader is removed anyway.
 
 use prost::Message as _;
 use quorate_proto::raftpb;
@@ -15,23 +16,24 @@ use raft::{ProgressState, eraftpb};
 use super::{Consensus, conf_change_payload};
 use crate::types::{MemberId, Term};
 
-/// Messages that are held at most; what comes beyond that is lost, as it all would be with raft-rs.
+/// The maximum number of held proposal messages. Further ones are dropped, as raft-rs would do.
 const HELD_MAX: usize = 4096;
-/// How many election timeouts they are held: after that their clients' time is nearly over.
+/// How long proposals are held, in election timeouts. By then their requests have nearly timed out.
 const HELD_TIMEOUTS_MAX: u64 = 2;
 
-/// What waits for the end of a hand-over.
+/// The state of a leadership transfer, including the forwarded proposals that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct TransferState {
     held: Vec<eraftpb::Message>,
-    /// Since the first of them came.
+    /// The ticks since the oldest held proposal arrived.
     held_ticks: u64,
-    /// The term in which this leader has tried to hand over before its removal.
+    /// The term in which this leader attempted a transfer before its own removal.
     attempted_term: Option<Term>,
 }
 
 impl Consensus {
-    /// The voter other than this member that can be reached and whose log is the longest, as this leader knows it.
+    /// Returns the best transferee: the reachable voter, other than this member, with the highest
+    /// match index.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
@@ -40,8 +42,8 @@ impl Consensus {
             .iter()
             .filter(|&(&id, _)| id != self.member && voters.contains(id))
         {
-            // A member that has gone counts as active for an election timeout; an unreachable one is only probed.
-            // The id decides between equals, so that the choice does not depend on the order of a map.
+            // A dead member stays `recent_active` for an election timeout, but an unreachable one
+            // leaves the `Replicate` state. The ID breaks ties, so map order does not matter.
             let is_replicating = progress.state == ProgressState::Replicate;
             let score = (is_replicating, progress.matched, id);
             if progress.recent_active && best.is_none_or(|found| score > found) {
@@ -60,7 +62,8 @@ impl Consensus {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Keeps a follower's proposal that has to wait for the next leader; gives every other message back.
+    /// Holds a forwarded proposal that no leader can accept yet. Returns any other message to the
+    /// caller.
     pub(super) fn hold_forwarded_proposal(
         &mut self,
         mut message: eraftpb::Message,
@@ -68,7 +71,7 @@ impl Consensus {
         if message.get_msg_type() != eraftpb::MessageType::MsgPropose {
             return Some(message);
         }
-        // Where another member leads it is this one that passes it on.
+        // If another member is the leader, this member forwards the proposal as its own.
         message.from = self.member;
         if self.leader().is_some() && !self.must_wait(&message.entries) {
             return Some(message);
@@ -79,8 +82,8 @@ impl Consensus {
         None
     }
 
-    /// Whether these proposals would be lost if raft-rs had them now: a leader hands over, or has to apply a change of the
-    /// members before it can take another one.
+    /// Whether raft-rs would drop these proposals, because a leadership transfer is in progress or
+    /// they contain a conf change while another one is pending.
     fn must_wait(&mut self, entries: &[eraftpb::Entry]) -> bool {
         let is_change =
             |entry: &eraftpb::Entry| entry.get_entry_type() == eraftpb::EntryType::EntryConfChange;
@@ -88,8 +91,8 @@ impl Consensus {
             || self.waits_for_successor(entries)
     }
 
-    /// Whether these proposals have to wait until leadership is handed over. It begins to hand over if they remove this
-    /// leader.
+    /// Whether these proposals must wait for a leadership transfer. Starts a transfer if they
+    /// remove this leader.
     pub(super) fn waits_for_successor(&mut self, entries: &[eraftpb::Entry]) -> bool {
         if !self.is_leader() || self.is_transferring() {
             return self.is_transferring();
@@ -112,7 +115,7 @@ impl Consensus {
         self.is_transferring()
     }
 
-    /// Gives what was held to the leader that there is now.
+    /// Submits the held proposals once a leader can accept them.
     pub(super) fn release_held(&mut self) {
         if self.transfer.held.is_empty() || self.is_transferring() || self.leader().is_none() {
             return;
@@ -130,7 +133,7 @@ impl Consensus {
         self.reseed();
     }
 
-    /// A heartbeat interval has passed: proposals that waited too long for a leader are given up.
+    /// Counts one tick, and drops the held proposals if they have waited too long for a leader.
     pub(super) fn expire_held(&mut self) {
         if self.transfer.held.is_empty() {
             return;

@@ -1,59 +1,59 @@
-//! The errors that clients of etcd know: one line an error, with its gRPC code and its exact text.
+//! etcd's client-facing errors, each with its gRPC code and exact message.
 //!
-//! Client libraries match these texts literally, so a text is part of the protocol. The table is `rpctypes` of etcd 3.7;
-//! what leaves the server without being in that table has the code `Unknown`.
+//! Client libraries match the messages literally, so they are part of the protocol. The table
+//! mirrors `rpctypes` in etcd 3.7. Any other error has the code `Unknown`.
 
 use std::borrow::Cow;
 
-/// A gRPC status code, by its number in the protocol.
+/// A gRPC status code. The discriminant is its value on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Code {
-    /// The operation was cancelled.
+    /// The operation was canceled.
     Canceled = 1,
-    /// An error without a better code.
+    /// No more specific code applies.
     Unknown = 2,
-    /// The request is wrong whatever the state of the store.
+    /// The request is invalid regardless of the store's state.
     InvalidArgument = 3,
-    /// The deadline passed before the operation ended.
+    /// The deadline expired before the operation completed.
     DeadlineExceeded = 4,
-    /// Something asked for is not there.
+    /// The requested entity does not exist.
     NotFound = 5,
-    /// The caller is known but not allowed.
+    /// The caller is authenticated but not authorized.
     PermissionDenied = 7,
-    /// A limit is reached.
+    /// A quota or limit was reached.
     ResourceExhausted = 8,
-    /// The state of the store does not allow it.
+    /// The current state does not allow the operation.
     FailedPrecondition = 9,
-    /// A revision outside what is kept.
+    /// A revision or other value is outside the valid range.
     OutOfRange = 11,
-    /// This server does not offer it.
+    /// The server does not support the operation.
     Unimplemented = 12,
-    /// An invariant is broken.
+    /// An internal invariant was violated.
     Internal = 13,
-    /// Try again, here or elsewhere.
+    /// The failure is transient. The client may retry on any member.
     Unavailable = 14,
     /// Data is lost or corrupt.
     DataLoss = 15,
-    /// The caller is not known.
+    /// The caller has no valid credentials.
     Unauthenticated = 16,
 }
 
-/// Makes the enum and its table of lines `Name: Code, "text";`.
+/// Generates `RequestError` from lines of the form `Name: Code, "message";`.
 macro_rules! errors {
     ($($(#[$doc:meta])+ $name:ident: $code:ident, $text:literal;)+) => {
-        /// Why a request was refused, as a client of etcd sees it.
+        /// The reason that a request failed, as reported to an etcd client.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum RequestError {
             $($(#[$doc])+ $name,)+
-            /// The server does not offer this call; the text says which.
+            /// The server does not support the RPC that the message names.
             Unimplemented(Cow<'static, str>),
             /// An error outside etcd's table, with code `Unknown`.
             Other(Cow<'static, str>),
         }
 
         impl RequestError {
-            /// The errors with a text of their own, for the comparison with etcd's.
+            /// All errors with a fixed message, for comparison with etcd's list.
             #[cfg(test)]
             const TABLE: &[Self] = &[$(Self::$name),+];
 
@@ -66,7 +66,7 @@ macro_rules! errors {
                 }
             }
 
-            /// The whole description.
+            /// The error message that clients see.
             pub fn message(&self) -> &str {
                 match self {
                     $(Self::$name => $text,)+
@@ -78,133 +78,140 @@ macro_rules! errors {
 }
 
 errors! {
-    /// Empty key in Range, RangeStream, Put, DeleteRange, any txn compare or op.
+    /// A Range, RangeStream, Put, DeleteRange, or transaction compare or operation has an empty
+    /// key.
     EmptyKey: InvalidArgument, "etcdserver: key is not provided";
-    /// Put with ignore_value or ignore_lease on an absent key; a txn op whose union is unset.
+    /// A put with `ignore_value` or `ignore_lease` targets a missing key, or a transaction
+    /// operation is empty.
     KeyNotFound: InvalidArgument, "etcdserver: key not found";
-    /// Ignore_value with a non-empty value.
+    /// A put sets both `ignore_value` and a value.
     ValueProvided: InvalidArgument, "etcdserver: value is provided";
-    /// Ignore_lease with a non-zero lease.
+    /// A put sets both `ignore_lease` and a lease.
     LeaseProvided: InvalidArgument, "etcdserver: lease is provided";
-    /// A transaction with more operations than `--max-txn-ops`.
+    /// A transaction has more operations than `--max-txn-ops`.
     TooManyOps: InvalidArgument, "etcdserver: too many operations in txn request";
-    /// A transaction that writes one key twice.
+    /// A transaction writes the same key twice.
     DuplicateKey: InvalidArgument, "etcdserver: duplicate key given in txn request";
-    /// Metadata client-api-version is not valid UTF-8.
+    /// The `client-api-version` metadata is not valid UTF-8.
     InvalidClientAPIVersion: InvalidArgument, "etcdserver: invalid client api version";
-    /// Unknown sort_order or sort_target number.
+    /// A range has an unknown `sort_order` or `sort_target`.
     InvalidSortOption: InvalidArgument, "etcdserver: invalid sort option";
-    /// Revision below the compacted one (read, hashkv), compaction at or below it, txn range with negative revision.
+    /// A read or HashKV is below the compact revision, a compaction is at or below it, or a range
+    /// in a transaction has a negative revision.
     Compacted: OutOfRange, "etcdserver: mvcc: required revision has been compacted";
-    /// Revision above the current one (read, compaction, hashkv).
+    /// A read, compaction or HashKV is above the current revision.
     FutureRev: OutOfRange, "etcdserver: mvcc: required revision is a future revision";
-    /// Quota would be passed, or NOSPACE alarm is set.
+    /// The request would exceed the quota, or the NOSPACE alarm is active.
     NoSpace: ResourceExhausted, "etcdserver: mvcc: database space exceeded";
-    /// Put with unknown lease; revoke of unknown lease.
+    /// A put or revocation refers to an unknown lease.
     LeaseNotFound: NotFound, "etcdserver: requested lease not found";
-    /// Grant with an id in use.
+    /// A lease grant uses an ID that already exists.
     LeaseExist: FailedPrecondition, "etcdserver: lease already exists";
-    /// TTL above 9000000000.
+    /// A lease's TTL exceeds 9,000,000,000 seconds.
     LeaseTTLTooLarge: OutOfRange, "etcdserver: too large lease TTL";
-    /// Status of a watch stream whose context was cancelled.
+    /// The context of a watch stream was canceled.
     WatchCanceled: Canceled, "etcdserver: watch canceled";
-    /// Add of a member id that exists.
+    /// The ID of the member to add already exists.
     MemberExist: FailedPrecondition, "etcdserver: member ID already exist";
-    /// Add or update with a peer URL of another member.
+    /// A member add or update uses another member's peer URL.
     PeerURLExist: FailedPrecondition, "etcdserver: Peer URLs already exists";
-    /// Strict reconfig check on add, remove, promote. Seen as `Unknown`, whatever its symbol says.
+    /// A member add, removal or promotion failed the strict reconfiguration check. Clients see
+    /// `Unknown`, although etcd's table declares another code.
     MemberNotEnoughStarted: Unknown, "etcdserver: re-configuration failed due to not enough started members";
-    /// MemberAdd with unparsable peer URLs.
+    /// A member add has invalid peer URLs.
     MemberBadURLs: InvalidArgument, "etcdserver: given member URLs are invalid";
-    /// Remove, update, promote of an unknown or already removed id.
+    /// The member to remove, update or promote is unknown or already removed.
     MemberNotFound: NotFound, "etcdserver: member not found";
-    /// Promote of a voter.
+    /// The member to promote is already a voter.
     MemberNotLearner: FailedPrecondition, "etcdserver: can only promote a learner member";
-    /// Learner log below 90 % of the leader's.
+    /// The learner to promote has less than 90% of the leader's log.
     LearnerNotReady: FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader";
-    /// More learners than max-learners.
+    /// Adding the learner would exceed `--max-learners`.
     TooManyLearners: FailedPrecondition, "etcdserver: too many learner members in cluster";
-    /// Peer side check.
+    /// A peer's request carries a different cluster ID.
     ClusterIDMismatch: FailedPrecondition, "etcdserver: cluster ID mismatch";
-    /// Encoded raft request above max-request-bytes.
+    /// The encoded Raft request exceeds `--max-request-bytes`.
     RequestTooLarge: InvalidArgument, "etcdserver: request is too large";
-    /// Commit minus applied index above 5000. Seen as `Unknown`, whatever its symbol says.
+    /// The member is overloaded; in etcd, more than 5,000 committed entries are unapplied. Clients
+    /// see `Unknown`, although etcd's table declares another code.
     RequestTooManyRequests: Unknown, "etcdserver: too many requests";
-    /// AuthEnable without user root.
+    /// Auth cannot be enabled, because the user `root` does not exist.
     RootUserNotExist: FailedPrecondition, "etcdserver: root user does not exist";
-    /// AuthEnable, user root lacks role root.
+    /// Auth cannot be enabled, because the user `root` lacks the role `root`.
     RootRoleNotExist: FailedPrecondition, "etcdserver: root user does not have root role";
-    /// UserAdd.
+    /// The user to add already exists.
     UserAlreadyExist: FailedPrecondition, "etcdserver: user name already exists";
-    /// UserAdd with empty name; auth on and no credentials given.
+    /// The user to add has an empty name, or auth is enabled and the request has no credentials.
     UserEmpty: InvalidArgument, "etcdserver: user name is empty";
-    /// User operations; also admin check for a deleted user.
+    /// The user does not exist. Also returned when a deleted user attempts an admin operation.
     UserNotFound: FailedPrecondition, "etcdserver: user name not found";
-    /// RoleAdd.
+    /// The role to add already exists.
     RoleAlreadyExist: FailedPrecondition, "etcdserver: role name already exists";
-    /// Role operations, grant of an unknown role.
+    /// The role to read, change or grant does not exist.
     RoleNotFound: FailedPrecondition, "etcdserver: role name not found";
-    /// RoleAdd with empty name.
+    /// The role to add has an empty name.
     RoleEmpty: InvalidArgument, "etcdserver: role name is empty";
-    /// UserAdd or RoleAdd with a name that etcd's database cannot hold; not in etcd's table.
+    /// A user or role name is too long for etcd's database. This error is not in etcd's table.
     NameTooLong: InvalidArgument, "quorate: a user or role name is longer than 32768 bytes";
-    /// Authenticate with unknown user or bad password.
+    /// A login has an unknown user or a wrong password.
     AuthFailed: InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
-    /// RoleGrantPermission without perm.
+    /// A RoleGrantPermission request contains no permission.
     PermissionNotGiven: InvalidArgument, "etcdserver: permission not given";
-    /// No right to the key, or not root.
+    /// The user lacks permission for the key, or the operation requires the role `root`.
     PermissionDenied: PermissionDenied, "etcdserver: permission denied";
-    /// UserRevokeRole of a role the user lacks.
+    /// The role to revoke is not granted to the user.
     RoleNotGranted: FailedPrecondition, "etcdserver: role is not granted to the user";
-    /// RoleRevokePermission of an absent permission.
+    /// The permission to revoke is not granted to the role.
     PermissionNotGranted: FailedPrecondition, "etcdserver: permission is not granted to the role";
-    /// Authenticate while auth is off.
+    /// A login was attempted while auth is disabled.
     AuthNotEnabled: FailedPrecondition, "etcdserver: authentication is not enabled";
-    /// Token unknown, expired, malformed.
+    /// The auth token is unknown, expired or malformed.
     InvalidAuthToken: Unauthenticated, "etcdserver: invalid auth token";
-    /// Delete root user or root role or revoke root from root while auth is on; bad permission range.
+    /// With auth enabled, a request deletes the user or role `root`, or revokes that role from that
+    /// user. Also returned for an invalid permission range.
     InvalidAuthMgmt: InvalidArgument, "etcdserver: invalid auth management";
-    /// Auth store changed since the token (JWT) or during the call.
+    /// The auth store changed after the JWT was issued, or during the call.
     AuthOldRevision: InvalidArgument, "etcdserver: revision of auth store is old";
-    /// No leader and metadata hasleader=true; forwarding without leader.
+    /// There is no leader, and the request either has `hasleader=true` metadata or must be
+    /// forwarded.
     NoLeader: Unavailable, "etcdserver: no leader";
-    /// MoveLeader at a follower.
+    /// A leader-only request, such as MoveLeader, reached a follower.
     NotLeader: FailedPrecondition, "etcdserver: not leader";
-    /// Leader changed while a read index was awaited, or lease demoted during timetolive.
+    /// The leader changed during a ReadIndex request or a lease TTL query.
     LeaderChanged: Unavailable, "etcdserver: leader changed";
-    /// Rpc layer not enabled by cluster version.
+    /// The cluster version does not enable this RPC.
     NotCapable: FailedPrecondition, "etcdserver: not capable";
-    /// Server is going down.
+    /// The server is shutting down.
     Stopped: Unavailable, "etcdserver: server stopped";
-    /// Proposal or read index not done within 5 s + 2 x election timeout.
+    /// A proposal or ReadIndex request did not complete within 5 s plus two election timeouts.
     Timeout: Unavailable, "etcdserver: request timed out";
-    /// Timeout overlapped the loss of a leader.
+    /// The request timed out during a leader failure.
     TimeoutDueToLeaderFail: Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
-    /// Timeout while links to quorum or leader were down.
+    /// The request timed out while the leader or a quorum was unreachable.
     TimeoutDueToConnectionLost: Unavailable, "etcdserver: request timed out, possibly due to connection lost";
-    /// Lease renew, timetolive, promote: applied index not caught up in 1 s.
+    /// The applied index did not catch up within 1 s for a lease renewal, TTL query or promotion.
     TimeoutWaitAppliedIndex: Unavailable, "etcdserver: request timed out, waiting for the applied index took too long";
-    /// Strict reconfig check: too few members connected for 5 s.
+    /// The strict reconfiguration check found too few members that have been connected for 5 s.
     Unhealthy: Unavailable, "etcdserver: unhealthy cluster";
-    /// CORRUPT alarm set.
+    /// The CORRUPT alarm is active.
     Corrupt: DataLoss, "etcdserver: corrupt cluster";
-    /// A call that learners do not answer.
+    /// Learners do not serve this RPC.
     NotSupportedForLearner: FailedPrecondition, "etcdserver: rpc not supported for learner";
-    /// MoveLeader target unknown or a learner.
+    /// The MoveLeader target is unknown or a learner.
     BadLeaderTransferee: FailedPrecondition, "etcdserver: bad leader transferee";
-    /// Not X.Y or X.Y.Z.
+    /// The downgrade target does not have the form `X.Y` or `X.Y.Z`.
     WrongDowngradeVersionFormat: InvalidArgument, "etcdserver: wrong downgrade target version format";
-    /// Target is not exactly one minor below.
+    /// The downgrade target is not exactly one minor version below the cluster version.
     InvalidDowngradeTargetVersion: InvalidArgument, "etcdserver: invalid downgrade target version";
-    /// Cluster version not decided yet.
+    /// The cluster version is not decided yet.
     ClusterVersionUnavailable: FailedPrecondition, "etcdserver: cluster version not found during downgrade";
-    /// Validate or enable during a downgrade.
+    /// A downgrade cannot be validated or enabled while another is in progress.
     DowngradeInProcess: FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
-    /// Cancel of a downgrade while there is none.
+    /// There is no downgrade to cancel.
     NoInflightDowngrade: FailedPrecondition, "etcdserver: no inflight downgrade job";
-    /// Cancelled by this server.
+    /// The server canceled the request.
     Canceled: Canceled, "etcdserver: request canceled";
-    /// Kept for parity; grpc itself answers with its own text.
+    /// Exists for parity with etcd's table. gRPC reports expired deadlines with its own message.
     DeadlineExceeded: DeadlineExceeded, "etcdserver: context deadline exceeded";
 }
 

@@ -1,8 +1,8 @@
-//! The table against etcd's, as kept in `etcd-3.7.4.txt`.
+//! Compares the error table with etcd's, which is recorded in `etcd-3.7.4.txt`.
 
 use super::RequestError;
 
-/// Two errors whose symbols say something else than what the wire shows; see the module.
+/// The errors that etcd sends as `Unknown`, although its table declares another code.
 const SHOWN_AS_UNKNOWN: [&str; 2] = ["MemberNotEnoughStarted", "RequestTooManyRequests"];
 
 #[test]
@@ -20,7 +20,7 @@ fn names_codes_and_texts_are_those_of_etcd() {
     let theirs: Vec<_> = lines
         .map(|line| {
             let mut parts = line.split('\t').map(str::to_owned);
-            let mut part = || parts.next().expect("a line has three parts");
+            let mut part = || parts.next().unwrap();
             let (name, code, text) = (part(), part(), part());
             let is_unknown = SHOWN_AS_UNKNOWN.contains(&name.as_str());
             let code = if is_unknown {
@@ -32,10 +32,10 @@ fn names_codes_and_texts_are_those_of_etcd() {
         })
         .collect();
     for line in &theirs {
-        assert!(ours.contains(line), "etcd has {line:?}");
+        assert!(ours.contains(line), "our table lacks {line:?}");
     }
     for line in &ours {
-        assert!(theirs.contains(line), "etcd has not {line:?}");
+        assert!(theirs.contains(line), "etcd's table lacks {line:?}");
     }
-    assert_eq!(ours.len(), theirs.len(), "one is there twice");
+    assert_eq!(ours.len(), theirs.len(), "an error is listed twice");
 }

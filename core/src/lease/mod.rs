@@ -1,17 +1,21 @@
-//! Leases: which exist, which keys die with them, and, on the leader alone, when they end.
+//! Lease management: the lease table, attached keys and, on the leader, expiration.
 //!
-//! The [`Lessor`] owns two kinds of state and keeps them apart:
+//! The [`Lessor`] keeps two kinds of state separate:
 //!
-//! ```text
-//! replicated   id, granted TTL, remaining TTL of the last checkpoint, attached keys     changed by applied entries only
-//! local        expiry of each lease, what is being revoked, checkpoint schedule         on the leader only, from its clock
-//! ```
+//! - Replicated state: each lease's ID, granted TTL, checkpointed remaining TTL and attached keys.
+//!   Only applied entries change it.
+//! - Leader-local state: expiry times, revocations in flight and the checkpoint schedule. It
+//!   depends on the leader's clock.
 //!
-//! A clock never changes replicated state: the leader *proposes* to revoke what has expired ([`Lessor::expired`]) and
-//! to note what is left ([`Lessor::due_checkpoints`]); applying those entries is what changes anything. On followers
-//! every lease lasts forever. A lease never ends early: its expiry is at least its TTL after the last renewal that was
-//! answered, and a new leader starts over with the whole TTL (or what a checkpoint left of it) plus an election
-//! timeout. This module proposes nothing itself, deletes no key, and never reads a clock.
+//! Time never changes replicated state directly. The leader *proposes* revocations
+//! ([`Lessor::expired`]) and lease checkpoints, which record the remaining TTL
+//! ([`Lessor::due_checkpoints`]). They take effect when they are applied. Leases never expire on
+//! followers.
+//!
+//! A lease never expires early: it lasts at least its TTL after the last acknowledged renewal. A
+//! new leader restarts each lease with its full or checkpointed TTL plus an election timeout.
+//!
+//! This module never proposes entries, deletes keys or reads a clock itself.
 
 #[cfg(test)]
 mod property_tests;
@@ -31,40 +35,44 @@ use crate::types::{LeaseId, Time};
 
 use schedule::Schedule;
 
-/// The longest TTL that may be asked for, in seconds; etcd's number, which keeps nanoseconds within 63 bits.
+/// The maximum TTL in seconds. This is etcd's limit, which fits in 63 bits as nanoseconds.
 pub const TTL_MAX: i64 = 9_000_000_000;
-/// Leases that are being revoked at one time.
+/// The maximum number of revocations that are proposed but not yet applied.
 pub const REVOKES_IN_FLIGHT_MAX: usize = 16;
-/// Leases whose revocation may start within one [`REVOKE_WINDOW`].
+/// The maximum number of revocations proposed within one [`REVOKE_WINDOW`].
 pub const REVOKES_PER_WINDOW: usize = 500;
-/// The window of [`REVOKES_PER_WINDOW`].
+/// The rate limiting window for [`REVOKES_PER_WINDOW`].
 pub const REVOKE_WINDOW: Duration = Duration::from_millis(500);
-/// After this time a revocation that was not applied is proposed again.
+/// The delay after which a revocation that has not been applied is proposed again.
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
-/// How often the remaining TTL of a long lease is noted; shorter leases are not noted at all.
+/// The interval between checkpoints of a lease's remaining TTL. Leases with a shorter TTL are never
+/// checkpointed.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// Notes in one log entry.
+/// The maximum number of lease checkpoints in one Raft entry.
 pub const CHECKPOINTS_PER_ENTRY: usize = 1000;
-/// Leases that a new leader lets expire within one second: below the revocation rate of 1000, so that those which
-/// expire later find room.
+/// The maximum number of expiries per second that a new leader schedules for existing leases. It is
+/// below the revocation rate limit of 1000 per second, to leave capacity for other leases.
 const EXPIRIES_PER_SECOND: usize = 750;
 
 /// The configuration of a lessor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Shorter TTLs are raised to this, in seconds. Must be equal on all members: it is part of what is replicated.
+    /// The minimum TTL in seconds; shorter TTLs are raised to it. Must be equal on all members,
+    /// because the granted TTL is replicated state.
     pub ttl_min: i64,
-    /// Feature gate LeaseCheckpoint: whether the leader notes remaining TTLs in the log.
+    /// Whether the leader records remaining TTLs in the Raft log (feature gate `LeaseCheckpoint`).
     pub checkpoint: bool,
 }
 
 impl Config {
-    /// The configuration that follows from the timing of elections: a lease must outlive one.
+    /// Creates a configuration whose minimum TTL is 1.5 election timeouts, rounded up to seconds,
+    /// so that a lease outlives an election.
     pub fn new(tick: Duration, election_ticks: u32, checkpoint: bool) -> Self {
         let shortest = tick * (election_ticks * 3 / 2);
         let rounded_up = shortest.as_secs() + u64::from(shortest.subsec_nanos() > 0);
         Self {
-            ttl_min: i64::try_from(rounded_up).expect("an election timeout fits"),
+            ttl_min: i64::try_from(rounded_up)
+                .expect("the election timeout in seconds fits in an i64"),
             checkpoint,
         }
     }
@@ -76,60 +84,60 @@ impl Default for Config {
     }
 }
 
-/// How a renewal ended.
+/// The result of [`Lessor::renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// The lease has its whole TTL again, in seconds.
+    /// The lease was reset to its full TTL, given in seconds.
     Renewed(i64),
-    /// A checkpoint says that less than the TTL is left (or is on its way through the log to say so), and a new leader
-    /// would believe it: propose this checkpoint, and ask again when it is applied.
+    /// The lease has an applied or in-flight checkpoint, so a new leader would shorten it. Propose
+    /// this checkpoint to clear the remaining TTL, and retry the renewal once it is applied.
     ClearFirst(pb::LeaseCheckpoint),
-    /// The lease has expired but is not revoked yet: wait until [`Lessor::revoke`] (then it is unknown) or
-    /// [`Lessor::demote`] (then this member is not the one to ask).
+    /// The lease has expired but is not revoked yet. Retry after [`Lessor::revoke`], which gives
+    /// `Unknown`, or after [`Lessor::demote`], which gives `NotLeader`.
     Expired,
-    /// No such lease: the client is answered with TTL 0.
+    /// The lease does not exist. The client receives TTL 0.
     Unknown,
-    /// Only the leader renews.
+    /// This member is not the leader, and only the leader renews leases.
     NotLeader,
 }
 
-/// The leases of a member.
+/// A member's lease table, with the attached keys and, on the leader, the expiration schedule.
 #[derive(Debug, Default)]
 pub struct Lessor {
-    /// Fixed.
     config: Config,
-    /// All leases.
     leases: BTreeMap<LeaseId, Lease>,
-    /// Keys by lease, in byte order within a lease. Every lease named here exists.
+    /// Attached keys, sorted by lease and then by key. Every lease ID here is also in `leases`.
     attachments: BTreeSet<(LeaseId, Box<[u8]>)>,
-    /// When leases end; only the leader knows.
+    /// The expiration schedule. `Some` only on the leader.
     schedule: Option<Schedule>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Lease {
-    /// Granted TTL in seconds, as it is stored.
+    /// The granted TTL in seconds.
     ttl: i64,
-    /// What the last checkpoint left, in seconds; 0 is none.
+    /// The remaining TTL in seconds from the last lease checkpoint, or 0 if there is none.
     remaining_ttl: i64,
-    /// Meaningless without a schedule.
+    /// The time at which the lease expires. Valid only on the leader.
     expiry: Time,
-    /// When to note the remaining TTL; [`Time::NEVER`] when it is not to be noted.
+    /// The time of the next checkpoint of the remaining TTL, or [`Time::NEVER`] if none is
+    /// scheduled.
     checkpoint_at: Time,
-    /// Notes and what takes them back that are on their way through the log.
+    /// The checkpoints of this lease that are proposed but not yet applied.
     in_flight: InFlightCheckpoints,
 }
 
-/// The checkpoints of a lease that were handed out to be proposed, and may still be applied. One that was dropped on
-/// the way is never seen again, so the counts may be too high (a renewal then asks for one clearing too many), but
-/// they are never too low.
+/// Counts the checkpoints of a lease that were proposed and may still be applied.
+///
+/// Dropped proposals are not reported, so the counts can be too high, but never too low. A count
+/// that is too high only costs a renewal an extra clearing checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
 struct InFlightCheckpoints {
-    /// Notes of what is left.
+    /// The number of checkpoints that set a remaining TTL.
     updates: u32,
-    /// Clearings, which take a note back.
+    /// The number of checkpoints that clear the remaining TTL.
     clears: u32,
-    /// How many of the clearings are in the log before the newest of the notes, so that they do not take it back.
+    /// The number of `clears` that precede the last update in the Raft log, and so do not undo it.
     clears_before_last_update: u32,
 }
 
@@ -170,17 +178,17 @@ impl Lease {
 }
 
 impl Lessor {
-    /// A lessor without leases, which is not the leader's.
+    /// Creates an empty lessor in follower mode.
     pub fn new(config: Config) -> Self {
-        assert!(config.ttl_min > 0, "a lease lasts some time");
+        assert!(config.ttl_min > 0, "the minimum TTL must be positive");
         Self {
             config,
             ..Self::default()
         }
     }
 
-    /// A lessor as a checkpoint image has it: the lease table, and each live key that names a lease. A key whose
-    /// lease is missing is left alone.
+    /// Restores a lessor from a checkpoint's lease table and the live keys that have a lease. Keys
+    /// whose lease is missing stay unattached.
     pub fn restore(
         config: Config,
         leases: impl IntoIterator<Item = leasepb::Lease>,
@@ -202,7 +210,7 @@ impl Lessor {
         lessor
     }
 
-    /// The lease table for a checkpoint image, sorted by id (as a signed number).
+    /// Returns the lease table to write to a checkpoint, sorted by signed ID.
     pub fn export(&self) -> impl Iterator<Item = leasepb::Lease> + '_ {
         let row = |(id, lease): (&LeaseId, &Lease)| leasepb::Lease {
             id: id.0,
@@ -212,17 +220,17 @@ impl Lessor {
         self.leases.iter().map(row)
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn len(&self) -> usize {
         self.leases.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no leases.
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }
 
-    /// Applies a grant; answers the TTL that was granted, in seconds.
+    /// Applies a lease grant. Returns the granted TTL in seconds.
     pub fn grant(&mut self, now: Time, id: LeaseId, ttl: i64) -> Result<i64, RequestError> {
         if id == LeaseId(0) {
             return Err(RequestError::LeaseNotFound);
@@ -239,7 +247,8 @@ impl Lessor {
         Ok(ttl)
     }
 
-    /// Applies a revocation; answers the keys that must be deleted in one transaction, in this order.
+    /// Applies a lease revocation. Returns the attached keys, which the caller must delete in this
+    /// order in one transaction.
     pub fn revoke(&mut self, id: LeaseId) -> Result<Vec<Bytes>, RequestError> {
         let lease = self.leases.remove(&id).ok_or(RequestError::LeaseNotFound)?;
         if let Some(schedule) = &mut self.schedule {
@@ -249,7 +258,8 @@ impl Lessor {
         Ok(attached.map(|(_, key)| Bytes::from(key)).collect())
     }
 
-    /// Applies a checkpoint: this much of the lease is left, in seconds; 0 takes the note back.
+    /// Applies a lease checkpoint, which records the remaining TTL in seconds. A value of 0 clears
+    /// it.
     pub fn checkpoint(&mut self, now: Time, id: LeaseId, remaining_ttl: i64) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -259,13 +269,13 @@ impl Lessor {
         self.schedule_checkpoint(now, id);
     }
 
-    /// Whether the lease exists.
+    /// Returns whether the lease exists.
     pub fn contains(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
 
-    /// Attaches a key to a lease; answers whether the lease exists. The key is copied, so that it does not keep the
-    /// request alive that brought it.
+    /// Attaches a key to a lease, and returns whether the lease exists. Copies the key, so that the
+    /// request's buffer can be freed.
     pub fn attach(&mut self, id: LeaseId, key: impl AsRef<[u8]>) -> bool {
         let exists = self.leases.contains_key(&id);
         if exists {
@@ -274,19 +284,19 @@ impl Lessor {
         exists
     }
 
-    /// Detaches a key; a lease or key that is not there is fine.
+    /// Detaches a key from a lease. Does nothing if the key is not attached.
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
         self.attachments.remove(&(id, Box::from(key)));
     }
 
-    /// The keys of a lease, in byte order.
+    /// Returns the keys attached to a lease, in byte order.
     pub fn keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
         self.attachments
             .range(attachment_range(id))
             .map(|(_, key)| &**key)
     }
 
-    /// Renews a lease.
+    /// Resets a lease to its full TTL, if this member is the leader and the lease has not expired.
     pub fn renew(&mut self, now: Time, id: LeaseId) -> Renewal {
         let Some(schedule) = &mut self.schedule else {
             return Renewal::NotLeader;
@@ -311,14 +321,17 @@ impl Lessor {
         Renewal::Renewed(ttl)
     }
 
-    /// Whether what [`Renewal::ClearFirst`] has asked for is on its way, behind the newest note.
+    /// Returns whether a checkpoint from [`Renewal::ClearFirst`] is in flight and was proposed
+    /// after the last checkpoint that sets a remaining TTL.
     pub fn is_clearing(&self, id: LeaseId) -> bool {
         let in_flight = self.leases.get(&id).map(|lease| lease.in_flight);
         in_flight.is_some_and(|it| it.clears > it.clears_before_last_update)
     }
 
-    /// What is left of a lease, with its keys if wanted; the header is the caller's. The seconds are truncated, and
-    /// negative for a lease that waits for its revocation. An unknown lease is no error: TTL -1.
+    /// Returns a lease's remaining TTL and, if `keys` is set, its keys. The caller sets the header.
+    ///
+    /// The TTL is truncated to whole seconds, and can be negative for an expired lease that is not
+    /// revoked yet. An unknown lease gives TTL -1 rather than an error.
     pub fn time_to_live(
         &self,
         now: Time,
@@ -336,7 +349,7 @@ impl Lessor {
         if let Some(lease) = self.leases.get(&id) {
             let left = i128::from(lease.expiry.0) - i128::from(now.0);
             response.ttl = i64::try_from(left / 1_000_000_000)
-                .expect("64 bits of nanoseconds are fewer seconds");
+                .expect("64-bit nanoseconds fit in an i64 as seconds");
             response.granted_ttl = lease.ttl.max(self.config.ttl_min);
             if keys {
                 response.keys = self.keys(id).map(Bytes::copy_from_slice).collect();
@@ -345,7 +358,7 @@ impl Lessor {
         Ok(response)
     }
 
-    /// All leases: those that end first come first; where every lease is forever, by id.
+    /// Returns all lease IDs, sorted by expiry time on the leader and by ID on followers.
     pub fn leases(&self) -> Vec<LeaseId> {
         if self.schedule.is_none() {
             return self.leases.keys().copied().collect();
@@ -359,13 +372,14 @@ impl Lessor {
         by_expiry.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Whether this is the leader's lessor.
+    /// Returns whether the lessor is in leader mode, in which leases expire.
     pub fn is_leader(&self) -> bool {
         self.schedule.is_some()
     }
 
-    /// This member has become the leader and has applied everything of earlier terms: leases end from now on. Each
-    /// gets its TTL, or what the last checkpoint left of it, and `extend` (the election timeout) on top.
+    /// Starts expiring leases. Call it once this member is the leader and has applied all entries
+    /// of earlier terms. Each lease gets its full or checkpointed TTL plus `extend`, the election
+    /// timeout.
     pub fn promote(&mut self, now: Time, extend: Duration) {
         let ttl_min = self.config.ttl_min;
         let base = now.after(extend);
@@ -376,7 +390,8 @@ impl Lessor {
         expiries.sort_unstable();
         spread_expiries(&mut expiries);
         let mut schedule = Schedule::new(now, &expiries);
-        // By id again, to go through the leases side by side: a million look-ups would take longer than an election.
+        // Sort by ID to iterate in lockstep with `leases`. A million map lookups would take longer
+        // than an election timeout.
         expiries.sort_unstable_by_key(|(_, id)| *id);
         for ((id, lease), (expiry, _)) in self.leases.iter_mut().zip(expiries) {
             let needs_checkpoint = self.config.checkpoint
@@ -393,8 +408,8 @@ impl Lessor {
         self.schedule = Some(schedule);
     }
 
-    /// The leader has stood still for so long that it took no renewals: what came meanwhile is still to be read, so that
-    /// this time counts for no lease.
+    /// Extends all leases that are not being revoked by `by`. Call it after the leader has stalled,
+    /// because renewals that arrived during the stall are still unprocessed.
     pub fn prolong(&mut self, by: Duration) {
         let Some(schedule) = &mut self.schedule else {
             return;
@@ -407,21 +422,21 @@ impl Lessor {
         schedule.delay(by);
     }
 
-    /// This member leads no longer: every lease lasts forever.
+    /// Stops expiring leases, because this member has lost leadership.
     pub fn demote(&mut self) {
         self.schedule = None;
     }
 
-    /// Up to `limit` expired leases, for each of which a revocation must be proposed now. Those that are not revoked
-    /// some time later are named again.
+    /// Returns up to `limit` expired leases, for which the caller must propose revocations. A lease
+    /// that still exists after [`REVOKE_RETRY`] is returned again.
     pub fn expired(&mut self, now: Time, limit: usize) -> Vec<LeaseId> {
         self.schedule
             .as_mut()
             .map_or_else(Vec::new, |schedule| schedule.expired(now, limit))
     }
 
-    /// Up to [`CHECKPOINTS_PER_ENTRY`] notes of remaining TTLs that must be proposed now, as one entry. Call until it
-    /// answers nothing.
+    /// Returns up to [`CHECKPOINTS_PER_ENTRY`] lease checkpoints that are due, for the caller to
+    /// propose as one entry. Call it until the result is empty.
     pub fn due_checkpoints(&mut self, now: Time) -> Vec<pb::LeaseCheckpoint> {
         let Some(schedule) = &mut self.schedule else {
             return Vec::new();
@@ -436,8 +451,8 @@ impl Lessor {
             schedule.move_checkpoint(id, lease.checkpoint_at, next);
             lease.checkpoint_at = next;
             let left = lease.expiry.since(now);
-            let remaining_ttl =
-                i64::try_from(left.as_nanos().div_ceil(1_000_000_000)).expect("a TTL fits");
+            let remaining_ttl = i64::try_from(left.as_nanos().div_ceil(1_000_000_000))
+                .expect("a TTL fits in an i64");
             if !left.is_zero() && remaining_ttl < lease.ttl {
                 lease.in_flight.on_update_proposed();
                 checkpoints.push(pb::LeaseCheckpoint {
@@ -449,19 +464,19 @@ impl Lessor {
         checkpoints
     }
 
-    /// When [`Lessor::expired`] or [`Lessor::due_checkpoints`] has something to say at the latest.
+    /// Returns the next time at which to call [`Lessor::expired`] and [`Lessor::due_checkpoints`].
     pub fn deadline(&self) -> Time {
         self.schedule
             .as_ref()
             .map_or(Time::NEVER, Schedule::deadline)
     }
 
-    /// Checks every invariant; panics with the name of the one that does not hold.
+    /// Checks the invariants, and panics with the name of a violated one.
     pub fn check(&self) {
         for (id, Lease { in_flight, .. }) in &self.leases {
             assert!(
                 in_flight.clears_before_last_update <= in_flight.clears,
-                "clearings_before_a_note_are_underway: {id:?}"
+                "clears_before_last_update_are_in_flight: {id:?}"
             );
         }
         for (id, _) in &self.attachments {
@@ -480,7 +495,7 @@ impl Lessor {
         schedule.check(expiries);
     }
 
-    /// Gives a new lease its expiry.
+    /// Schedules the expiry and first checkpoint of a new lease. Does nothing on a follower.
     fn schedule_expiry(&mut self, now: Time, id: LeaseId, ttl: i64) {
         let Some(schedule) = &mut self.schedule else {
             return;
@@ -488,7 +503,7 @@ impl Lessor {
         let lease = self
             .leases
             .get_mut(&id)
-            .expect("only a lease that exists is started");
+            .expect("the lease was inserted by the caller");
         lease.expiry = now.after(seconds(ttl));
         schedule.insert_expiry(id, lease.expiry);
         self.schedule_checkpoint(now, id);
@@ -501,7 +516,7 @@ impl Lessor {
         let lease = self
             .leases
             .get_mut(&id)
-            .expect("only a lease that exists is noted");
+            .expect("the caller checked that the lease exists");
         let needs_checkpoint = self.config.checkpoint
             && seconds(lease.ttl_at_promotion(self.config.ttl_min)) > CHECKPOINT_INTERVAL;
         let at = if needs_checkpoint {
@@ -515,7 +530,8 @@ impl Lessor {
 }
 
 impl Lease {
-    /// What a new leader must still grant, in seconds.
+    /// Returns the TTL in seconds that a new leader must honor: the checkpointed remaining TTL if
+    /// there is one, otherwise the full TTL.
     fn ttl_at_promotion(&self, ttl_min: i64) -> i64 {
         if self.remaining_ttl > 0 {
             self.remaining_ttl
@@ -525,8 +541,8 @@ impl Lease {
     }
 }
 
-/// Delays expiries (which are sorted) so that no more than [`EXPIRIES_PER_SECOND`] fall into any second: many leases
-/// of one TTL would otherwise pile up a TTL after each election.
+/// Delays sorted expiry times so that at most [`EXPIRIES_PER_SECOND`] fall within any second.
+/// Otherwise, all leases with the same TTL would expire at once after an election.
 fn spread_expiries(expiries: &mut [(Time, LeaseId)]) {
     for at in EXPIRIES_PER_SECOND..expiries.len() {
         let earliest = expiries[at - EXPIRIES_PER_SECOND]
@@ -536,7 +552,7 @@ fn spread_expiries(expiries: &mut [(Time, LeaseId)]) {
     }
 }
 
-/// The run of the attachments that belongs to a lease: they are ordered by lease, then by key.
+/// Returns the bounds of one lease's entries in `Lessor::attachments`.
 fn attachment_range(id: LeaseId) -> impl RangeBounds<(LeaseId, Box<[u8]>)> {
     let end = id.0.checked_add(1).map_or(Bound::Unbounded, |next| {
         Bound::Excluded((LeaseId(next), Box::default()))

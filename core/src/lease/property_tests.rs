@@ -1,4 +1,5 @@
-//! Random grants, renewals, checkpoints and elections: no lease ends before its TTL after what its client was told.
+//! Property test: under random grants, renewals, checkpoints and elections, a lease never expires
+//! before the TTL that was acknowledged to its client.
 
 use std::collections::BTreeMap;
 
@@ -32,14 +33,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A leader, what its clients were told, and its log of checkpoints.
+/// A leader's lessor, with its pending lease checkpoints and the TTLs acknowledged to clients.
 #[derive(Debug)]
 struct Harness {
     lessor: Lessor,
     now: u64,
-    /// Until when each lease must live.
+    /// The earliest allowed expiry of each lease in milliseconds, by lease ID.
     promised: BTreeMap<i64, u64>,
-    /// Checkpoints that were proposed and not applied yet; a renewal may wait for one.
+    /// Checkpoints that are proposed but not yet applied, each with whether a renewal waits for it.
     log: Vec<(pb::LeaseCheckpoint, bool)>,
 }
 
@@ -55,7 +56,7 @@ impl Harness {
             Renewal::ClearFirst(checkpoint) => self.log.push((checkpoint, true)),
             Renewal::Expired => assert!(self.promised[&id] <= self.now),
             Renewal::Unknown => assert!(!self.promised.contains_key(&id)),
-            Renewal::NotLeader => panic!("this is the leader"),
+            Renewal::NotLeader => panic!("the lessor must be in leader mode"),
         }
     }
 
@@ -72,8 +73,8 @@ impl Harness {
         }
     }
 
-    /// Applies what is in the log before an entry that is appended now. A note is older than the grant that comes
-    /// after it in the log, so it never speaks of that grant's lease, even if the ids are the same.
+    /// Applies all pending checkpoints, which precede a newly appended entry in the Raft log. This
+    /// order ensures that an old checkpoint never affects a later lease with the same ID.
     fn drain_log(&mut self) {
         while !self.log.is_empty() {
             self.apply(true);
@@ -103,7 +104,7 @@ impl Harness {
                     self.drain_log();
                 }
                 for LeaseId(id) in expired {
-                    assert!(self.promised[&id] <= self.now, "lease {id} ended early");
+                    assert!(self.promised[&id] <= self.now, "lease {id} expired early");
                     if applied {
                         self.lessor.revoke(LeaseId(id)).unwrap();
                         self.promised.remove(&id);
@@ -139,8 +140,8 @@ impl Harness {
 }
 
 proptest! {
-    /// A lease is handed out for revocation no earlier than its TTL after the last acknowledged grant or renewal,
-    /// whatever elections and checkpoints come between.
+    /// A lease expires no earlier than its TTL after the last acknowledged grant or renewal,
+    /// regardless of elections and checkpoints.
     #[test]
     fn lease_never_expires_early(steps in prop::collection::vec(step(), 1..120)) {
         let mut harness =
@@ -148,7 +149,7 @@ proptest! {
         for step in steps {
             harness.step(step);
         }
-        // In the end all of them end.
+        // Liveness: without renewals, every lease eventually expires.
         let mut rounds = 0;
         while !harness.lessor.is_empty() {
             harness.now += 3_000;
@@ -156,7 +157,7 @@ proptest! {
             harness.step(Step::Apply);
             harness.step(Step::Expire { applied: true });
             rounds += 1;
-            prop_assert!(rounds < 1_000, "leases are left: {:?}", harness.lessor);
+            prop_assert!(rounds < 1_000, "some leases never expired: {:?}", harness.lessor);
         }
     }
 }

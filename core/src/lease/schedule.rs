@@ -1,7 +1,7 @@
-//! When leases end and when what is left of them is noted: what only the leader knows.
+//! The leader's timer queues for lease expirations and lease checkpoints.
 //!
-//! Every lease stands in exactly one of two places: among the `expiries`, or, once it was handed out, among the few
-//! that are being revoked. So a renewal moves one entry of an ordered set, and nothing ever looks at all leases.
+//! Every lease is either in `expiries` or, once its revocation is proposed, in the small `revoking`
+//! map. A renewal moves one entry in an ordered set, and finding due leases needs no scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +14,14 @@ use super::{REVOKE_RETRY, REVOKE_WINDOW, REVOKES_IN_FLIGHT_MAX, REVOKES_PER_WIND
 pub(super) struct Schedule {
     /// Leases that are not being revoked, by expiry.
     expiries: BTreeSet<(Time, LeaseId)>,
-    /// Leases that are being revoked, with the moment to try again; at most [`REVOKES_IN_FLIGHT_MAX`].
+    /// Leases whose revocation is in flight, with their retry time. Holds at most
+    /// [`REVOKES_IN_FLIGHT_MAX`] entries.
     revoking: BTreeMap<LeaseId, Time>,
-    /// Until when `window_left` counts.
+    /// The end of the current rate limiting window for revocations.
     window_end: Time,
-    /// How many leases may still be handed out in this window.
+    /// The number of revocations that may still be proposed in the current window.
     window_left: usize,
-    /// Long leases, by the moment at which to note what is left of them.
+    /// Leases whose remaining TTL is checkpointed, ordered by the time of their next checkpoint.
     checkpoints: BTreeSet<(Time, LeaseId)>,
 }
 
@@ -42,32 +43,32 @@ impl Schedule {
         );
     }
 
-    /// Whether a lease was handed out to be revoked.
+    /// Returns whether a revocation of the lease is in flight.
     pub(super) fn is_revoking(&self, id: LeaseId) -> bool {
         self.revoking.contains_key(&id)
     }
 
-    /// All leases that were not handed out end so much later.
+    /// Postpones the expiry of every lease that is not being revoked.
     pub(super) fn delay(&mut self, by: Duration) {
         let expiries = std::mem::take(&mut self.expiries).into_iter();
         self.expiries = expiries.map(|(at, id)| (at.after(by), id)).collect();
     }
 
-    /// Moves a lease that has not expired.
+    /// Changes the expiry time of a lease that has not expired.
     pub(super) fn move_expiry(&mut self, id: LeaseId, from: Time, to: Time) {
         assert!(
             self.expiries.remove(&(from, id)),
-            "a lease that has not expired waits for its expiry"
+            "an unexpired lease is in `expiries`"
         );
         self.insert_expiry(id, to);
     }
 
-    /// Moves the next note about a lease; [`Time::NEVER`] is none.
+    /// Reschedules a lease's next checkpoint. [`Time::NEVER`] means that none is scheduled.
     pub(super) fn move_checkpoint(&mut self, id: LeaseId, from: Time, to: Time) {
         if from != Time::NEVER {
             assert!(
                 self.checkpoints.remove(&(from, id)),
-                "a lease knows when its note is due"
+                "the lease's checkpoint time matches the schedule"
             );
         }
         if to != Time::NEVER {
@@ -75,18 +76,19 @@ impl Schedule {
         }
     }
 
-    /// Forgets a lease that was revoked.
+    /// Removes a revoked lease from the schedule.
     pub(super) fn remove(&mut self, id: LeaseId, expiry: Time, checkpoint_at: Time) {
         if self.revoking.remove(&id).is_none() {
             assert!(
                 self.expiries.remove(&(expiry, id)),
-                "a lease is either revoked or waits for its expiry"
+                "a lease is in either `revoking` or `expiries`"
             );
         }
         self.move_checkpoint(id, checkpoint_at, Time::NEVER);
     }
 
-    /// Hands out what must be revoked now: first what was tried in vain, then what has expired since.
+    /// Returns up to `limit` leases to revoke now, subject to the rate limit: retries first, then
+    /// newly expired leases.
     pub(super) fn expired(&mut self, now: Time, limit: usize) -> Vec<LeaseId> {
         if now >= self.window_end {
             self.window_end = now.after(REVOKE_WINDOW);
@@ -117,7 +119,7 @@ impl Schedule {
         due
     }
 
-    /// The lease whose note is due first, if one is due now.
+    /// Returns the lease with the earliest checkpoint time, if that time has passed.
     pub(super) fn next_checkpoint(&self, now: Time) -> Option<LeaseId> {
         self.checkpoints
             .first()
@@ -125,7 +127,7 @@ impl Schedule {
             .map(|(_, id)| *id)
     }
 
-    /// The next moment at which something is due.
+    /// Returns the next time at which a revocation or a checkpoint is due.
     pub(super) fn deadline(&self) -> Time {
         let checkpoint = self.checkpoints.first().map_or(Time::NEVER, |(at, _)| *at);
         let retry = self.revoking.values().min().copied().unwrap_or(Time::NEVER);
@@ -144,7 +146,7 @@ impl Schedule {
         checkpoint.min(revoke)
     }
 
-    /// Checks the schedule against the leases: id, expiry, moment of the next note.
+    /// Panics unless the schedule matches `leases`, given as (ID, expiry, next checkpoint time).
     pub(super) fn check(&self, leases: impl Iterator<Item = (LeaseId, Time, Time)>) {
         let (mut count, mut checkpoint_count) = (0, 0);
         for (id, expiry, checkpoint_at) in leases {
@@ -158,19 +160,19 @@ impl Schedule {
                 checkpoint_count += 1;
                 assert!(
                     self.checkpoints.contains(&(checkpoint_at, id)),
-                    "lease_note_is_scheduled: {id:?}"
+                    "lease_checkpoint_is_scheduled: {id:?}"
                 );
             }
         }
         assert_eq!(
             self.expiries.len() + self.revoking.len(),
             count,
-            "schedule_knows_no_other_lease"
+            "scheduled_leases_exist"
         );
         assert_eq!(
             self.checkpoints.len(),
             checkpoint_count,
-            "notes_are_of_leases"
+            "scheduled_checkpoints_belong_to_leases"
         );
         assert!(
             self.revoking.len() <= REVOKES_IN_FLIGHT_MAX,

@@ -1,8 +1,8 @@
-//! Properties of leases, each by its name.
+//! Unit tests for the lessor.
 
 use super::*;
 
-/// How much an election adds to each lease.
+/// The election timeout, which a new leader adds to every lease.
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn at(ms: u64) -> Time {
@@ -93,7 +93,7 @@ fn revoke_returns_only_the_attached_keys_in_byte_order() {
     }
     assert!(
         !lessor.attach(LeaseId(1), "a"),
-        "a lease that is gone takes no key"
+        "a key cannot be attached to a revoked lease"
     );
     lessor.check();
 }
@@ -114,7 +114,7 @@ fn leases_expire_only_on_the_leader() {
     assert_eq!(
         lessor.deadline(),
         at(1_006_000),
-        "the whole TTL and an election timeout"
+        "the full TTL plus an election timeout"
     );
     assert!(expired_ids(&mut lessor, 1_005_999).is_empty());
     assert_eq!(expired_ids(&mut lessor, 1_006_000), [1]);
@@ -185,7 +185,7 @@ fn leases_are_ordered_by_remaining_time_on_the_leader_and_by_id_elsewhere() {
     assert_eq!(
         expired_ids(&mut lessor, 10_000),
         [4],
-        "and one that is being revoked is still listed"
+        "lease 4 is being revoked, and must still be listed"
     );
     assert_eq!(lessor.leases(), [4, 2, 3, 1].map(LeaseId));
     lessor.demote();
@@ -203,15 +203,15 @@ fn revocations_are_rate_limited_and_retried() {
     assert_eq!(
         lessor.deadline(),
         at(5_000),
-        "nothing but a retry while all revocations are in flight"
+        "only a retry is due while the in-flight limit is reached"
     );
     assert_eq!(
         expired_ids(&mut lessor, 5_000),
         (1..=16).collect::<Vec<_>>(),
-        "none was applied: tried again"
+        "unapplied revocations are retried"
     );
 
-    // Applied at once, the window is the limit.
+    // When revocations are applied immediately, only the rate limit applies.
     let mut proposed = 16;
     for id in 1..=16 {
         lessor.revoke(LeaseId(id)).unwrap();
@@ -232,7 +232,7 @@ fn revocations_are_rate_limited_and_retried() {
     assert_eq!(
         lessor.expired(at(5_500), 7).len(),
         7,
-        "the caller's limit holds, too"
+        "the caller's limit also applies"
     );
 }
 
@@ -272,7 +272,7 @@ fn leases_of_one_ttl_are_spread_after_an_election_and_never_shortened() {
             .unwrap()
             .ttl,
         60,
-        "a renewal ends the delay"
+        "a renewal removes the extra delay"
     );
 }
 
@@ -293,7 +293,7 @@ fn checkpoints_record_the_remaining_ttl_of_long_leases() {
     assert_eq!(lessor.due_checkpoints(at(300_000)), []);
     lessor.check();
 
-    // Applied: what is left of lease 2 is too short to be noted again.
+    // After these checkpoints are applied, lease 2 has too little time left for another one.
     lessor.checkpoint(at(300_001), LeaseId(2), 1);
     lessor.checkpoint(at(300_001), LeaseId(3), 700);
     lessor.checkpoint(at(300_001), LeaseId(99), 700);
@@ -371,7 +371,11 @@ fn new_leader_uses_the_checkpointed_ttl() {
         lessor.time_to_live(at(0), LeaseId(3), false).unwrap().ttl,
         401
     );
-    assert_eq!(lessor.deadline(), at(300_000), "its next note");
+    assert_eq!(
+        lessor.deadline(),
+        at(300_000),
+        "the next checkpoint is scheduled"
+    );
     lessor.check();
 }
 
@@ -406,7 +410,8 @@ fn renewal_waits_for_an_in_flight_checkpoint() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // Were this renewal answered, the note that comes after it would shorten the lease at the next election.
+    // If this renewal succeeded, the in-flight checkpoint would shorten the lease at the next
+    // election.
     assert!(matches!(
         lessor.renew(at(300_001), LeaseId(3)),
         Renewal::ClearFirst(_)
@@ -423,8 +428,8 @@ fn renewal_waits_for_an_in_flight_checkpoint() {
     );
 }
 
-/// Found by `lease_never_ends_early`: the clearing that an earlier renewal asked for was taken for one that comes after
-/// the note.
+/// Regression test for a bug found by `lease_never_expires_early`: a clearing checkpoint was
+/// assumed to undo a checkpoint that was proposed after it.
 #[test]
 fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
     let mut lessor = leader(true);
@@ -438,7 +443,10 @@ fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
     assert_eq!(lessor.renew(at(599_999), LeaseId(3)), clear_first);
     assert!(lessor.is_clearing(LeaseId(3)));
     assert_eq!(lessor.due_checkpoints(at(600_001)).len(), 1);
-    assert!(!lessor.is_clearing(LeaseId(3)), "it comes too early now");
+    assert!(
+        !lessor.is_clearing(LeaseId(3)),
+        "the clear precedes the new checkpoint"
+    );
     lessor.checkpoint(at(600_002), LeaseId(3), 0);
     assert_eq!(lessor.renew(at(600_003), LeaseId(3)), clear_first);
     assert!(lessor.is_clearing(LeaseId(3)));
@@ -455,7 +463,8 @@ fn dropped_checkpoints_do_not_block_renewals() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // Neither this note nor the first clearing gets into the log; another note is handed out between them.
+    // The checkpoint above and the first clearing checkpoint are both dropped, and so is a second
+    // checkpoint that is proposed after them.
     assert!(matches!(
         lessor.renew(at(300_001), LeaseId(3)),
         Renewal::ClearFirst(_)

@@ -1,22 +1,23 @@
-//! `%41` for `A`: what may stand in which part of a URL, by the rules of Go's `net/url`.
+//! Percent-encoding for the parts of a URL, following Go's `net/url`.
 //!
-//! They are not quite those of any RFC, and not those of browsers; what matters is that both sides read alike.
+//! Go's rules differ slightly from the RFCs and from browsers. They are copied so that Quorate and
+//! etcd parse every URL the same way.
 
 use std::borrow::Cow;
 
-/// A part of a URL.
+/// A URL component. Each has its own escaping rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
     User,
     Host,
-    /// What follows the `%` in an IPv6 address.
+    /// The zone ID, which follows the `%` in an IPv6 address.
     Zone,
     Path,
     Fragment,
 }
 
 impl Part {
-    /// Whether the byte is printed as it is.
+    /// Whether `byte` may appear unescaped in this component.
     fn is_unreserved(self, byte: u8) -> bool {
         let others: &[u8] = match self {
             Self::User => b"$&+,;=",
@@ -27,8 +28,8 @@ impl Part {
         byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || others.contains(&byte)
     }
 
-    /// Whether what was escaped may say so: a host may escape only what it could not say otherwise, and a zone only
-    /// what it could.
+    /// Whether `byte` may be percent-encoded in this component. Apart from `%25`, a host may encode
+    /// only non-ASCII bytes, and a zone only spaces and bytes that are valid in a host.
     fn may_escape(self, escape: &str, byte: u8) -> bool {
         match self {
             Self::Host => !byte.is_ascii() || escape == "%25",
@@ -38,10 +39,10 @@ impl Part {
     }
 }
 
-/// The bytes that a text stands for.
+/// Percent-decodes `text`.
 ///
 /// # Errors
-/// In Go's words.
+/// Returns Go's error message for an invalid escape or host character.
 pub(super) fn unescape(text: &str, part: Part) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.char_indices();
@@ -74,7 +75,7 @@ fn is_hexadecimal(escape: &str) -> bool {
     escape[1..].bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The text that stands for these bytes.
+/// Percent-encodes `bytes`.
 pub(super) fn escape(bytes: &[u8], part: Part) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(bytes)
         && bytes.iter().all(|byte| part.is_unreserved(*byte))
@@ -91,10 +92,10 @@ pub(super) fn escape(bytes: &[u8], part: Part) -> Cow<'_, str> {
     escaped.collect::<String>().into()
 }
 
-/// A path or a fragment as Go prints it: as it was written, if that is a way to write it.
+/// Formats a path or fragment as Go does: unchanged if it is validly encoded, otherwise re-encoded.
 ///
 /// # Errors
-/// In Go's words.
+/// Returns Go's error message for an invalid escape.
 pub(super) fn canonical(text: &str, part: Part) -> Result<String, String> {
     let bytes = unescape(text, part)?;
     let is_valid = |byte: u8| part.is_unreserved(byte) || b"!$&'()*+,;=:@[]%".contains(&byte);

@@ -1,12 +1,12 @@
-//! Membership: which members belong to the cluster, with their ids and URLs.
+//! Cluster membership: the replicated set of members, with their IDs and URLs.
 //!
-//! It changes only by applied conf changes (validated here, since a conf change that does not fit must be refused
-//! the same way on every member) and by the attributes that a member publishes of itself. It knows nothing of
-//! connections or of Raft's progress.
+//! Membership changes only when a conf change or a member's published attributes are applied. Conf
+//! changes are validated here, at apply time, so that every member rejects the same ones. This
+//! module knows nothing about connections or replication progress.
 //!
 //! ```text
-//!   member id  = first 8 bytes of SHA-1( sorted peer URLs, joined . token . [decimal unix seconds] )
-//!   cluster id = first 8 bytes of SHA-1( member ids ascending, big-endian )
+//!   member ID  = first 8 bytes of SHA-1(sorted peer URLs + token + [decimal Unix seconds])
+//!   cluster ID = first 8 bytes of SHA-1(member IDs, ascending, big-endian)
 //! ```
 
 mod escape;
@@ -25,42 +25,43 @@ use crate::checkpoint::MemberRecord;
 use crate::error::RequestError;
 use crate::types::{ClusterId, MemberId};
 
-/// A change of the members that an operator asks for.
+/// A membership change that an operator requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersChange {
-    /// Add a voter or a learner; its id comes from [`member_id`].
+    /// Adds a voter or learner, whose ID comes from [`member_id`].
     Add(MemberRecord),
-    /// Make a learner a voter: done by the leader only, which knows how far the learner is.
+    /// Promotes a learner to voter. Only the leader handles this, because it knows the learner's
+    /// progress.
     Promote(MemberId),
-    /// Remove a member for ever.
+    /// Removes a member permanently.
     Remove(MemberId),
-    /// Give a member other peer URLs.
+    /// Replaces a member's peer URLs.
     UpdateUrls {
         /// The member.
         member: MemberId,
-        /// All its peer URLs from now on.
+        /// The complete new list of peer URLs.
         peer_urls: Vec<String>,
     },
 }
 
-/// Another member, as the peer transport needs it.
+/// A peer that the transport connects to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The member.
+    /// The peer's member ID.
     pub member: MemberId,
-    /// Its peer URLs.
+    /// The peer's URLs.
     pub peer_urls: Vec<String>,
 }
 
-/// What the context of a conf change says beyond the member.
+/// The promotion flag in a conf change's JSON context.
 #[derive(Debug, Default, Deserialize)]
 struct Promotion {
     #[serde(rename = "isPromote", default)]
     is_promote: bool,
 }
 
-/// The id of a member with these peer URLs. At bootstrap `token` is the cluster's token and there is no time; a
-/// member added later has an empty token and the time of the request.
+/// Derives a member ID from its peer URLs, as etcd does. An initial member uses the cluster token
+/// and no timestamp. A member added later uses an empty token and the time of the request.
 pub fn member_id(peer_urls: &[String], token: &str, added_unix_s: Option<i64>) -> MemberId {
     let mut urls: Vec<_> = peer_urls.to_vec();
     urls.sort_unstable();
@@ -72,7 +73,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_unix_s: Option<i64>) -
     MemberId(leading_u64(&Sha1::digest(text.as_bytes())))
 }
 
-/// The id of the cluster that these members found.
+/// Derives the cluster ID from the initial members' IDs.
 pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut ids: Vec<_> = members.iter().map(|member| member.0).collect();
     ids.sort_unstable();
@@ -81,19 +82,19 @@ pub fn cluster_id(members: &[MemberId]) -> ClusterId {
 }
 
 fn leading_u64(digest: &[u8]) -> u64 {
-    u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 gives 20 bytes"))
+    u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }
 
 /// The members of a cluster at one applied index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<MemberId, MemberRecord>,
-    /// Ids that were members once; they never come back.
+    /// The IDs of removed members, which can never be reused.
     removed: BTreeSet<MemberId>,
 }
 
 impl Membership {
-    /// The membership that a checkpoint holds.
+    /// Rebuilds the membership from a checkpoint's records.
     pub fn restore(members: Vec<MemberRecord>, removed: Vec<MemberId>) -> Self {
         let members = members
             .into_iter()
@@ -105,32 +106,32 @@ impl Membership {
         }
     }
 
-    /// All members, by id.
+    /// Returns all members, sorted by ID.
     pub fn members(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.values()
     }
 
-    /// Ids that were removed, ascending.
+    /// Returns the IDs of removed members, ascending.
     pub fn removed(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.removed.iter().copied()
     }
 
-    /// One member.
+    /// Returns the member with this ID.
     pub fn member(&self, id: MemberId) -> Option<&MemberRecord> {
         self.members.get(&id)
     }
 
-    /// The members that vote.
+    /// Returns the voting members.
     pub fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.values().filter(|member| !member.is_learner)
     }
 
-    /// Whether this member was removed from the cluster.
+    /// Whether the member `id` was removed from the cluster.
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// Raft's view of it.
+    /// Returns the voters and learners as a Raft configuration.
     pub fn conf_state(&self) -> ConfState {
         let ids_where_learner = |learner: bool| {
             let ids = self
@@ -142,7 +143,7 @@ impl Membership {
         ConfState::simple(ids_where_learner(false), ids_where_learner(true))
     }
 
-    /// The members that this one connects to.
+    /// Returns every member except `me`.
     pub fn peers_of(&self, me: MemberId) -> Vec<Peer> {
         let others = self.members.values().filter(|member| member.id != me);
         others
@@ -153,7 +154,7 @@ impl Membership {
             .collect()
     }
 
-    /// The members as clients see them, by id.
+    /// Returns the member list in the client API's format, sorted by ID.
     pub fn to_proto(&self) -> Vec<pb::Member> {
         let convert = |member: &MemberRecord| pb::Member {
             id: member.id.0,
@@ -165,7 +166,8 @@ impl Membership {
         self.members.values().map(convert).collect()
     }
 
-    /// Takes what a member says of itself. An unknown member is ignored: it was removed meanwhile.
+    /// Sets a member's published name and client URLs. Ignores an unknown member, which has since
+    /// been removed.
     pub fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
@@ -173,7 +175,7 @@ impl Membership {
         }
     }
 
-    /// Checks a conf change against the members and, if it fits, makes it so. An error changes nothing.
+    /// Validates and applies a conf change. On error, the membership is unchanged.
     pub fn apply(&mut self, change: &ConfChange, learners_max: usize) -> Result<(), RequestError> {
         let kind = change
             .kind()
@@ -185,7 +187,8 @@ impl Membership {
         match kind {
             ConfChangeType::ConfChangeRemoveNode => {
                 if self.voters().all(|voter| voter.id == id) && self.voters().count() > 0 {
-                    // Without a voter nothing could be decided any more; etcd's raft would panic.
+                    // A cluster without voters could never commit again, and etcd's Raft would
+                    // panic.
                     return Err(RequestError::MemberNotEnoughStarted);
                 }
                 self.members
@@ -273,13 +276,13 @@ fn parse_context(change: &ConfChange) -> Result<(MemberRecord, Promotion), Reque
     Ok((member, promotion))
 }
 
-/// The conf change that adds `member` at the birth of a cluster.
+/// Builds the conf change that adds an initial member at bootstrap.
 pub fn bootstrap_change(member: &MemberRecord) -> ConfChange {
     let context = Bytes::from(member.to_json());
     ConfChange::new(0, ConfChangeType::ConfChangeAddNode, member.id.0, context)
 }
 
-/// The conf change for what an operator asks; `id` names it for the request that waits.
+/// Builds the conf change for `change`. `id` matches the applied entry to the waiting request.
 pub(crate) fn conf_change(id: u64, change: &MembersChange) -> ConfChange {
     let context = |member: &MemberRecord| Bytes::from(member.to_json());
     match change {
@@ -292,7 +295,7 @@ pub(crate) fn conf_change(id: u64, change: &MembersChange) -> ConfChange {
             ConfChange::new(id, kind, member.id.0, context(member))
         }
         MembersChange::Promote(member) => {
-            // The form that Go gives to a member without anything but its id.
+            // This is how etcd serializes a member that has only an ID.
             let context = format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, member.0);
             let kind = ConfChangeType::ConfChangeAddNode;
             ConfChange::new(id, kind, member.0, Bytes::from(context))

@@ -1,26 +1,27 @@
-//! Versions of members and of the cluster: what they are compared by, and how far down a cluster may go.
+//! Version parsing, and etcd's rules for cluster upgrades and downgrades.
 //!
-//! Only major and minor count. A downgrade goes down one minor version at a time, as in etcd.
+//! Only the major and minor versions matter. As in etcd, a downgrade goes down one minor version at
+//! a time.
 
 use crate::checkpoint::Downgrade;
 pub use crate::compat::member_version::*;
 use crate::error::RequestError;
 
-/// Major and minor.
+/// A (major, minor) version.
 pub type MajorMinor = (u64, u64);
 
-/// `3.7.4` and `3.7.0` are (3, 7).
+/// Parses the major and minor version: both `3.7.4` and `3.7.0` yield `(3, 7)`.
 pub fn major_minor(version: &str) -> Option<MajorMinor> {
-    // A leader asks at every step; bytes are split faster than letters.
+    // The leader calls this on every step, and splitting bytes is faster than splitting chars.
     let mut parts = version.as_bytes().split(|byte| *byte == b'.');
     let mut number = || str::from_utf8(parts.next()?).ok()?.parse().ok();
     Some((number()?, number()?))
 }
 
-/// What an operator means by `3.6` or `3.6.0`.
+/// Parses a downgrade target such as `3.6` or `3.6.0`.
 ///
 /// # Errors
-/// If it is no version.
+/// Fails if `text` is not a valid version.
 pub fn downgrade_target(text: &str) -> Result<MajorMinor, RequestError> {
     let error = RequestError::WrongDowngradeVersionFormat;
     parse_semver(text)
@@ -28,7 +29,7 @@ pub fn downgrade_target(text: &str) -> Result<MajorMinor, RequestError> {
         .ok_or(error)
 }
 
-/// Three numbers, perhaps with a pre-release and metadata.
+/// Parses `X.Y.Z` with an optional pre-release and build metadata.
 fn parse_semver(text: &str) -> Option<MajorMinor> {
     let (text, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (numbers, release) = text.split_once('-').unwrap_or((text, ""));
@@ -44,15 +45,15 @@ fn parse_semver(text: &str) -> Option<MajorMinor> {
     Some((major, minor))
 }
 
-/// Whether a cluster may go from one version to the other.
+/// Whether `to` is exactly one minor version below `from`.
 pub fn is_one_minor_lower(from: MajorMinor, to: MajorMinor) -> bool {
     from.0 == to.0 && from.1 == to.1 + 1
 }
 
-/// Whether a downgrade to `target` may begin in a cluster of this version.
+/// Checks that a cluster at version `cluster` may start a downgrade to `target`.
 ///
 /// # Errors
-/// In etcd's words, and in its order.
+/// Returns the same errors as etcd, checked in the same order.
 pub fn check_downgrade(
     cluster: MajorMinor,
     target: MajorMinor,
@@ -67,7 +68,8 @@ pub fn check_downgrade(
     Ok(())
 }
 
-/// The cluster version that a leader wants, if it is to change. `lowest` is that of the members, if all are known.
+/// Returns the cluster version that the leader should propose, or `None` to keep the current one.
+/// `lowest` is the lowest version among all members.
 pub fn next_cluster_version(
     cluster: MajorMinor,
     lowest: MajorMinor,
@@ -127,7 +129,11 @@ mod tests {
             assert_eq!(check(target, None), invalid, "{target:?}");
         }
         let active = to("3.6.0");
-        assert_eq!(check((3, 5), Some(&active)), invalid, "this comes first");
+        assert_eq!(
+            check((3, 5), Some(&active)),
+            invalid,
+            "the target is validated first"
+        );
         assert_eq!(
             check((3, 6), Some(&active)),
             Err(RequestError::DowngradeInProcess)
@@ -142,7 +148,11 @@ mod tests {
         assert_eq!(next((3, 7), (3, 6), None), None);
         let target = to("3.6.0");
         assert_eq!(next((3, 7), (3, 7), Some(&target)), Some((3, 6)));
-        assert_eq!(next((3, 6), (3, 7), Some(&target)), None, "it is there");
+        assert_eq!(
+            next((3, 6), (3, 7), Some(&target)),
+            None,
+            "the target is already reached"
+        );
         assert_eq!(
             next((3, 7), (3, 6), Some(&target)),
             None,

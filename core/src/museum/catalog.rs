@@ -1,21 +1,21 @@
-//! What each bug is, and where it was met.
+//! The catalog of injectable bugs, with a description and the original report of each.
 
 use super::Bug;
 
-/// A bug with its history.
+/// The catalog entry of an injectable bug.
 #[derive(Clone, Copy, Debug)]
 pub struct BugInfo {
-    /// Its number: `B01` to `B40`.
+    /// The bug's ID, from `B01` to `B40`.
     pub id: &'static str,
-    /// What plants it.
+    /// The value that enables the bug.
     pub bug: Bug,
-    /// Where it was met.
+    /// The original issue, pull request or commit.
     pub source: &'static str,
-    /// What it does.
+    /// A description of the faulty behavior.
     pub mechanism: &'static str,
 }
 
-/// The bug of a number (`B07`, in any case) or a name (`VoteByLengthFirst`).
+/// Looks up a bug by ID (`B07`) or name (`VoteByLengthFirst`), ignoring case.
 pub fn find(name: &str) -> Option<&'static BugInfo> {
     let matches_name = |info: &&BugInfo| {
         info.id.eq_ignore_ascii_case(name) || format!("{:?}", info.bug).eq_ignore_ascii_case(name)
@@ -91,7 +91,7 @@ mod tests {
         for (position, info) in CATALOG.iter().enumerate() {
             assert_eq!(info.bug as usize, position);
             assert_eq!(info.id, format!("B{:02}", position + 1));
-            let lookup = |name: &str| find(name).expect("it is there").bug;
+            let lookup = |name: &str| find(name).unwrap().bug;
             assert_eq!(lookup(&info.id.to_lowercase()), info.bug);
             assert_eq!(lookup(&format!("{:?}", info.bug)), info.bug);
         }
@@ -103,9 +103,9 @@ mod tests {
         use super::super::{active_bug, inject, planted};
         inject(Some(Bug::ReadByLease));
         assert!(planted(Bug::ReadByLease) && !planted(Bug::VoteUnsynced));
-        assert_eq!(active_bug().expect("it is there").id, "B04");
+        assert_eq!(active_bug().unwrap().id, "B04");
         let other_thread = std::thread::scope(|scope| scope.spawn(active_bug).join());
-        assert!(other_thread.expect("it has not panicked").is_none());
+        assert!(other_thread.unwrap().is_none());
         inject(None);
         assert!(active_bug().is_none());
     }
@@ -124,7 +124,11 @@ mod tests {
         };
         assert_eq!(with_trigger_limit(2, run), ((2, false), vec![1, 2]));
         assert_eq!(with_trigger_limit(usize::MAX, run).0, (4, true));
-        assert_eq!(run(), (4, true), "it may always do so outside");
+        assert_eq!(
+            run(),
+            (4, true),
+            "the limit applies only inside with_strikes"
+        );
         inject(None);
     }
 }

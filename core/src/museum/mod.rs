@@ -1,8 +1,9 @@
-//! Known bugs of this field, each planted where it would sit here, to see whether the simulator finds it.
+//! Bug injection: known bugs from other Raft systems and etcd, used to test that the simulator
+//! finds them.
 //!
-//! One at a time is switched on at run time, for the thread whose simulation it is to spoil. The feature `museum` is for
-//! the simulator alone: without it every condition below is `false` when the code is compiled, and nothing of a bug is in
-//! the binary (`core/tests/museum.rs`).
+//! One bug at a time is enabled ("planted") at run time, for the thread that runs the simulation.
+//! Only the simulator enables the `museum` feature. Without it, [`planted`] and [`strikes`] are
+//! constant `false`, so the bugs are compiled out (`core/tests/museum.rs` checks this).
 
 #[cfg(feature = "museum")]
 mod catalog;
@@ -22,8 +23,8 @@ pub use switch::{
     active_bug, inject, inject_globally, on_event, planted, strikes, with_trigger_limit,
 };
 
-/// A bug, named for what it does; `catalogue.rs` tells where each was met.
-#[expect(missing_docs, reason = "the catalogue says what each of them is")]
+/// An injectable bug. `catalog.rs` describes each one and cites its original report.
+#[expect(missing_docs, reason = "the catalog documents each variant")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     SingleVoterCommitsUnsynced,
@@ -68,14 +69,14 @@ pub enum Bug {
     PermissionsUnmerged,
 }
 
-/// Whether this bug is planted here.
+/// Whether `bug` is injected. Always `false` without the `museum` feature.
 #[cfg(not(feature = "museum"))]
 #[inline(always)]
 pub const fn planted(_: Bug) -> bool {
     false
 }
 
-/// Whether this bug is planted here and would change what happens now.
+/// Whether `bug` triggers at this call site. Always `false` without the `museum` feature.
 #[cfg(not(feature = "museum"))]
 #[inline(always)]
 pub const fn strikes(_: Bug) -> bool {

@@ -1,37 +1,40 @@
-//! Mutants: small changes of this crate, all in one copy of it (`sim/mutants`), of which one at a time is on.
+//! The runtime switch for mutation testing. `sim/mutants` compiles all mutants into one copy of
+//! this crate, and enables one at a time.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Stands for no mutant.
+/// The value of `MUTANT` when no mutant is enabled.
 const NO_MUTANT: u32 = u32::MAX;
-/// None is on, and where each of them sits it is looked at what it would change.
+/// The value of `MUTANT` during a survey, which enables no mutant but records the effect that each
+/// would have.
 const SURVEY: u32 = u32::MAX - 1;
 
-/// The mutant that threads begin with.
+/// The initial value of `MUTANT` on new threads.
 static DEFAULT_MUTANT: AtomicU32 = AtomicU32::new(NO_MUTANT);
 
 thread_local! {
-    /// The number of the mutant that is on.
+    /// The number of the mutant that is enabled on this thread.
     static MUTANT: Cell<u32> = Cell::new(DEFAULT_MUTANT.load(Ordering::Relaxed));
-    /// What the survey has found of each, by number.
+    /// The survey's results, indexed by mutant number.
     static EFFECTS: RefCell<Vec<Effect>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What a mutant would have changed in a run.
+/// The effect that a mutant would have had on a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// Nothing has come to where it sits.
+    /// The mutated code was never executed.
     #[default]
     Unreached,
-    /// It would have had the same result each time: the run would have been the same.
+    /// The mutated code always gave the same result as the original, so the run would be identical.
     Same,
-    /// It would have had another result.
+    /// The mutated code gave a different result at least once.
     Different,
 }
 
-/// Whether this mutant is on. `differs` tells whether its result differs from the one that it replaces.
+/// Whether mutant `number` is enabled. During a survey, calls `differs` to learn whether the
+/// mutant's result differs from the original's.
 #[inline]
 pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
     let active = MUTANT.get();
@@ -41,13 +44,14 @@ pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
     active == number
 }
 
-/// Switches a mutant on, for this thread and all that have not begun yet.
+/// Enables a mutant on this thread and on all threads started later.
 pub fn plant_mutant(number: u32) {
     DEFAULT_MUTANT.store(number, Ordering::Relaxed);
     MUTANT.set(number);
 }
 
-/// Carries something out with no mutant on, and tells what each of them would have changed in it.
+/// Calls `run` with no mutant enabled. Returns its result and the effect that each mutant would
+/// have had.
 pub fn survey<T>(run: impl FnOnce() -> T) -> (T, Vec<Effect>) {
     EFFECTS.take();
     let before = MUTANT.replace(SURVEY);
@@ -63,9 +67,9 @@ fn record_effect(number: u32, differs: impl FnOnce() -> bool) {
     if known == Some(Effect::Different) {
         return;
     }
-    // What looks may come to other mutants, which matter only where the core itself comes to them.
+    // `differs` may reach other mutants. Ignore those, because the real run might not reach them.
     MUTANT.set(NO_MUTANT);
-    // An operand that is not evaluated otherwise may well panic, and would do so with the mutant.
+    // An operand that the original never evaluates may panic, as it would under the mutant.
     let is_different = panic::catch_unwind(AssertUnwindSafe(differs)).unwrap_or(true);
     MUTANT.set(SURVEY);
     EFFECTS.with_borrow_mut(|effects| {
@@ -98,6 +102,9 @@ mod tests {
         ];
         assert_eq!(effects, expected);
         MUTANT.set(2);
-        assert!(planted_mutant(2, || unreachable!("nobody asks")) && !planted_mutant(1, || true));
+        assert!(
+            planted_mutant(2, || unreachable!("differs is only called during a survey"))
+                && !planted_mutant(1, || true)
+        );
     }
 }

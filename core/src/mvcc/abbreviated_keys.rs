@@ -1,28 +1,28 @@
-//! A sorted list of keys, searched by numbers that lie side by side.
+//! Cache-efficient search in a sorted key list, using prefix truncation and abbreviated keys.
 //!
-//! What all keys begin with is kept once; of each key only the next eight bytes are here. The keys themselves are
-//! the owner's, and are looked at only where those numbers are equal.
+//! The common prefix is stored once, and each key is abbreviated to its next eight bytes in a
+//! contiguous `u64` array. The caller owns the full keys, and compares them only to break ties.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// Grown by so many numbers, since there are very many lists.
+/// The minimum capacity increment. There are many lists, so doubling would waste memory.
 const GROWTH: usize = 32;
 
-/// Numbers that are compared together: four lines of the processor's cache.
+/// The number of abbreviated keys that [`count_below`] scans linearly: four CPU cache lines.
 const BLOCK: usize = if cfg!(test) { 3 } else { 32 };
 
-/// The numbers of a sorted list of keys.
+/// The common prefix and 8-byte abbreviations of a sorted list of keys.
 #[derive(Debug, Default)]
 pub(super) struct AbbreviatedKeys {
-    /// All keys begin with this.
+    /// A prefix that all keys share.
     prefix: Box<[u8]>,
     /// The eight bytes of each key after the prefix, big-endian, padded with zeros.
     abbrevs: Vec<u64>,
 }
 
 impl AbbreviatedKeys {
-    /// Of this many keys, which are sorted.
+    /// Builds the list from `len` sorted keys, which `key` returns by position.
     pub(super) fn build<'a>(len: usize, key: impl Fn(usize) -> &'a [u8]) -> Self {
         let prefix: Box<[u8]> = if len == 0 {
             Box::default()
@@ -35,7 +35,7 @@ impl AbbreviatedKeys {
         Self { prefix, abbrevs }
     }
 
-    /// Of keys whose numbers are known; all begin with the prefix.
+    /// Creates the list from a common prefix and the already abbreviated keys.
     pub(super) fn from_parts(prefix: &[u8], abbrevs: Vec<u64>) -> Self {
         Self {
             prefix: prefix.into(),
@@ -43,7 +43,8 @@ impl AbbreviatedKeys {
         }
     }
 
-    /// The keys that may equal this one: those below the range are less, those above are greater.
+    /// Returns the positions of the keys that may equal `key`. Keys before the range are smaller,
+    /// and keys after it are greater.
     pub(super) fn search(&self, key: &[u8]) -> Range<usize> {
         let len = self.abbrevs.len();
         let shared = key.len().min(self.prefix.len());
@@ -62,7 +63,8 @@ impl AbbreviatedKeys {
         low..low + equal
     }
 
-    /// Reads what every search begins with; see [`super::index::Index::prefetch`].
+    /// Loads the memory that a search reads first into the CPU cache; see
+    /// [`super::index::Index::prefetch`].
     pub(super) fn prefetch(&self) -> u64 {
         let ends = self
             .abbrevs
@@ -72,7 +74,8 @@ impl AbbreviatedKeys {
         ends.fold(u64::from(first), u64::wrapping_add)
     }
 
-    /// Adds a key. `other` gives the keys that are there, by their number before the insertion.
+    /// Inserts `key` at position `at`. `other` returns an existing key by its position before the
+    /// insertion.
     pub(super) fn insert<'a>(&mut self, at: usize, key: &[u8], other: impl Fn(usize) -> &'a [u8]) {
         if self.abbrevs.is_empty() {
             self.prefix = key.into();
@@ -94,7 +97,7 @@ impl AbbreviatedKeys {
         self.abbrevs.remove(at);
     }
 
-    /// Keeps only the keys for which the answer is true, in order.
+    /// Retains only the keys for whose position `keep` returns true.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
         let mut position = 0;
         self.abbrevs.retain(|_| {
@@ -111,23 +114,28 @@ impl AbbreviatedKeys {
         self.prefix.len() + self.abbrevs.capacity() * size_of::<u64>()
     }
 
-    /// Panics unless these are the numbers of these keys.
+    /// Panics unless the abbreviations match the `len` keys that `key` returns.
     pub(super) fn check<'a>(&self, len: usize, key: impl Fn(usize) -> &'a [u8]) {
-        assert_eq!(self.abbrevs.len(), len, "one number a key");
+        assert_eq!(self.abbrevs.len(), len, "there is one abbreviation per key");
         for (position, abbrev) in self.abbrevs.iter().enumerate() {
             let rest = key(position).strip_prefix(&*self.prefix);
             let rest = rest.expect("all keys begin with the prefix");
-            assert_eq!(*abbrev, abbreviate(rest), "the number of a key");
+            assert_eq!(
+                *abbrev,
+                abbreviate(rest),
+                "the abbreviation matches its key"
+            );
         }
     }
 }
 
-/// How many of the sorted numbers are less than this one.
+/// Returns the number of elements in the sorted `abbrevs` that are less than `abbrev`.
 ///
-/// A leaf is seldom in the cache, and each step of a binary search waits for memory before the next one is known. Here are
-/// two steps, whose loads go on side by side: the ends of all blocks, and one block.
+/// Leaves are rarely cached, and a binary search would take one dependent cache miss per step. Two
+/// linear scans let the CPU overlap the loads: one over the last element of each block, and one
+/// within a block.
 fn count_below(abbrevs: &[u64], abbrev: u64) -> usize {
-    // Longer lists are those above the leaves, which every search keeps in the cache.
+    // Only the top level of the index is this long. It stays cached, so binary search is fast.
     if abbrevs.len() > BLOCK * BLOCK {
         return abbrevs.partition_point(|other| *other < abbrev);
     }

@@ -1,25 +1,26 @@
-//! Files that long values are borrowed from.
+//! Memory-mapped checkpoints and WAL segments that back large values.
 //!
-//! A start does not copy long values out of the mapped image and log: it notes where they are. They are read from there
-//! until a [`super::Packer`] has taken them into memory. Those that do not compress are then lent for good
-//! ([`super::loans`]). Either kind keeps the map of its file.
+//! At startup, large values are not copied to the heap. They are read from their files until a
+//! [`super::Compressor`] processes them. Incompressible values are then offloaded to files
+//! permanently ([`super::offload`]). Each file-backed value keeps its file mapped.
 
 use std::sync::Arc;
 
 use crate::disk::Content;
 
-/// Where borrowed values lie.
+/// A checkpoint or WAL segment that holds file-backed values.
 #[derive(Debug)]
 pub(crate) struct BackingFile {
-    /// For the operator, should a value be found damaged.
+    /// The file's name, for the error message if a value is corrupt.
     pub(super) name: String,
     content: Option<Content>,
-    /// Whether a packer has had its values, and gained nothing.
+    /// Whether the values are known to be incompressible, so that the compressor skips them.
     pub(super) is_offloaded: bool,
 }
 
 impl BackingFile {
-    /// One whose values are still to be packed; with the content if its memory is to be given back while it is read.
+    /// Creates a backing file whose values still await compression. Pass `content` to allow
+    /// releasing its resident pages as they are read.
     pub(crate) fn new(name: &str, content: Option<Content>) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -28,7 +29,7 @@ impl BackingFile {
         })
     }
 
-    /// One whose values stay there.
+    /// Creates a backing file for incompressible values, which stay in the file.
     pub(crate) fn for_offloading(name: &str, content: Content) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -37,14 +38,14 @@ impl BackingFile {
         })
     }
 
-    /// This value of it is read next, and not those around it.
+    /// Hints that `value`, a slice of this file, is about to be read, without read-ahead.
     pub(super) fn fetch(&self, value: &[u8]) {
         if let Some(content) = &self.content {
             content.prefetch(value);
         }
     }
 
-    /// Gives back the memory of what was read.
+    /// Releases the file's resident pages. They are read again on the next access.
     pub(crate) fn release(&self) {
         if let Some(mut content) = self.content.clone() {
             content.release();

@@ -1,14 +1,14 @@
-//! CRC-32C of what is joined, from the checksums of its parts.
+//! Combines the CRC-32C checksums of two byte strings into that of their concatenation.
 //!
-//! A checksum is a polynomial over two elements, modulo that of CRC-32C. What follows shifts it: by one byte, it is
-//! multiplied by x^8. Powers by squaring make that as quick for a long record as for a short one.
+//! A CRC is a polynomial over GF(2), reduced modulo the generator polynomial. Appending one byte
+//! multiplies it by x^8. Precomputed squares of x^8 make the cost logarithmic in the length.
 
-/// CRC-32C's polynomial; as in checksums, the highest bit is the coefficient of x^0.
+/// The CRC-32C generator polynomial in reflected form: the highest bit is the coefficient of x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-/// x^0.
+/// The polynomial 1 (x^0) in reflected form.
 const ONE: u32 = 1 << 31;
 
-/// x to the power of 8 * 2^n, for each n: what 2^n bytes multiply by.
+/// `SHIFTS[n]` is x^(8 * 2^n), the factor by which appending 2^n bytes multiplies a CRC.
 const SHIFTS: [u32; usize::BITS as usize] = {
     let mut shifts = [ONE >> 8; usize::BITS as usize];
     let mut n = 1;
@@ -19,7 +19,7 @@ const SHIFTS: [u32; usize::BITS as usize] = {
     shifts
 };
 
-/// The checksum of two parts, of which the second one has this length.
+/// Returns the CRC-32C of two concatenated parts, given their CRCs and the second part's length.
 pub(super) fn combine(first: u32, second: u32, second_len: usize) -> u32 {
     let mut shifted = first;
     let mut rest = second_len;

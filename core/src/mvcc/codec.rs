@@ -1,7 +1,7 @@
-//! The two ways in which a value becomes shorter, both by zstd: with a dictionary, which makes it a [`Base`], and as its
-//! difference from a base.
+//! Dictionary compression and delta encoding of values, both with zstd.
 //!
-//! A difference always leads to a base, never to another difference: any version of a key opens in two steps.
+//! A value is stored either whole, as a [`Base`], or as a delta against a base. Deltas never form
+//! chains, so reading any version of a key takes at most two decompressions.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -14,28 +14,31 @@ use zstd_safe::{CCtx, CDict, DCtx, DDict, SafeResult};
 
 use super::backing_file::BackingFile;
 
-/// Compressing harder than this takes longer and gains next to nothing.
+/// The default zstd level. Higher levels are slower and save almost no space.
 const LEVEL: i32 = 3;
-/// Enough to find what two short values share. Its tables are too small for longer ones.
+/// The zstd level for deltas of values up to [`FAST_LEVEL_BYTES_MAX`]. Its match tables are too
+/// small for larger values.
 const FAST_LEVEL: i32 = 1;
 const FAST_LEVEL_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// A context is larger than most values: it is made once a thread.
+    /// The decompression context for bases. It is larger than most values, so each thread reuses
+    /// one.
     static BASE_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-    /// Another one, since zstd takes a slower way whenever a context comes back to a dictionary.
+    /// A separate context for deltas, because zstd takes a slower path whenever a context switches
+    /// back to a dictionary.
     static DELTA_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-/// What many values have in common, by which each of them becomes shorter.
+/// A zstd dictionary, prepared for both compression and decompression.
 pub(super) struct Dictionary {
     encoder: CDict<'static>,
-    /// Lives as long as any base that needs it.
+    /// Shared with every base that was compressed with this dictionary.
     decoder: Arc<DDict<'static>>,
 }
 
 impl Dictionary {
-    /// `None` if zstd can make nothing of this content.
+    /// Prepares a dictionary from `content`, or returns `None` if zstd rejects it.
     pub(super) fn new(content: &[u8]) -> Option<Self> {
         Some(Self {
             encoder: CDict::try_create(content, LEVEL)?,
@@ -44,14 +47,15 @@ impl Dictionary {
     }
 }
 
-/// A whole value. It lives as long as any row that is told by it, whether or not its own row is compacted.
+/// A complete value, stored outside its record, that deltas can refer to. A base lives as long as
+/// any row refers to it, even after its own row is compacted.
 pub(super) enum Base {
     Compressed {
         frame: Box<[u8]>,
         value_len: usize,
         decoder: Option<Arc<DDict<'static>>>,
     },
-    /// In a file. No difference leads to such a one.
+    /// A value in a memory-mapped checkpoint or WAL segment. Never used as the base of a delta.
     FileBacked {
         value: Bytes,
         source: Arc<BackingFile>,
@@ -59,7 +63,7 @@ pub(super) enum Base {
 }
 
 impl Base {
-    /// The memory that the value takes.
+    /// Returns the compressed size of the value in bytes, or 0 if it is file-backed.
     pub(super) fn compressed_len(&self) -> usize {
         match self {
             Self::Compressed { frame, .. } => frame.len(),
@@ -74,7 +78,7 @@ impl Base {
         }
     }
 
-    /// The file that the value is borrowed from, if it is.
+    /// Returns the file that holds the value, if it is file-backed.
     pub(super) fn source(&self) -> Option<&BackingFile> {
         match self {
             Self::Compressed { .. } => None,
@@ -86,17 +90,17 @@ impl Base {
         self.source().is_some()
     }
 
-    /// Whether it is borrowed because it does not compress.
+    /// Returns whether the value is permanently file-backed, because it is incompressible.
     pub(super) fn is_offloaded(&self) -> bool {
         self.source().is_some_and(|source| source.is_offloaded)
     }
 
-    /// Whether it is borrowed until a packer comes to it.
+    /// Returns whether the value is file-backed only until the compressor processes it.
     pub(super) fn awaits_compression(&self) -> bool {
         self.source().is_some_and(|source| !source.is_offloaded)
     }
 
-    /// Appends the value; `out` has room for it.
+    /// Appends the uncompressed value to `out`, which must have enough spare capacity.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
         match self {
             Self::Compressed { frame, decoder, .. } => {
@@ -109,21 +113,23 @@ impl Base {
         }
     }
 
-    /// The value, to make and apply differences with.
+    /// Decompresses the value, for encoding or decoding deltas against it.
     pub(super) fn decompressed(&self) -> DecompressedBase {
         let mut content = Vec::with_capacity(1 + self.value_len());
-        // Whatever a user's value begins with, zstd must not take it for a dictionary in its own format.
+        // A leading zero stops zstd from parsing a value that starts with its dictionary magic
+        // number.
         content.push(0);
         self.append_to(&mut content);
         DecompressedBase(content)
     }
 }
 
-/// The value of a base.
+/// The uncompressed value of a [`Base`], used as the zstd dictionary for deltas.
 pub(super) struct DecompressedBase(Vec<u8>);
 
 impl DecompressedBase {
-    /// Appends the value that differs from this one so; `out` has room for it.
+    /// Decodes `delta` against this base and appends the value to `out`, which must have enough
+    /// spare capacity.
     pub(super) fn append_with_delta(&self, delta: &[u8], out: &mut Vec<u8>) {
         decompress(&DELTA_CONTEXT, out, |context, rest| {
             context.decompress_using_dict(rest, delta, &self.0)
@@ -143,11 +149,11 @@ fn decompress(
     result.expect("cannot decompress a stored value");
 }
 
-/// Makes bases and differences.
+/// Compresses values into bases and deltas, reusing one zstd context.
 #[derive(Default)]
 pub(super) struct ZstdEncoder {
     context: CCtx<'static>,
-    /// Room for a compressed value.
+    /// A reusable output buffer.
     buffer: Vec<u8>,
 }
 
@@ -164,7 +170,7 @@ impl ZstdEncoder {
         }
     }
 
-    /// How a value differs from a base; never empty.
+    /// Encodes `value` as a delta against `base`. The result is never empty.
     pub(super) fn compress_delta(&mut self, value: &[u8], base: &DecompressedBase) -> &[u8] {
         let level = match value.len() {
             ..=FAST_LEVEL_BYTES_MAX => FAST_LEVEL,
@@ -182,7 +188,7 @@ impl ZstdEncoder {
     ) -> &[u8] {
         self.buffer.clear();
         self.buffer.reserve(zstd_safe::compress_bound(value.len()));
-        call(&mut self.context, &mut self.buffer).expect("there is room for any value");
+        call(&mut self.context, &mut self.buffer).expect("the buffer holds `compress_bound` bytes");
         &self.buffer
     }
 }

@@ -1,17 +1,18 @@
-//! Compaction: the boundary moves at once, rows go in small steps.
+//! Incremental mark-and-sweep compaction of the MVCC history.
 //!
-//! What stays is exactly what etcd keeps: of each key the newest row not above the boundary, unless that is a
-//! tombstone below it. First every key is visited and that row marked, its older rows being cut off; then the history
-//! is swept up to the boundary: rows without a mark go, marked rows leave chunks that hold little else. While
-//! the sweep sees each row it also makes etcd's compaction hash, over the rows as they were before.
+//! The compact revision advances immediately, and rows are removed later in small steps. As in
+//! etcd, each key keeps its newest row at or below the compact revision, unless that row is a
+//! tombstone below it.
 //!
 //! ```text
-//! Mark    key by key      newest row <= boundary: keep, cut the chain behind it
-//! Sweep   segment by segment of the history:   Hash -> Move out of sparse chunks -> Remove
+//! Mark    by key: mark the newest row <= compact revision, and unlink the older rows
+//! Sweep   by history segment: Hash -> Move marked rows out of sparse chunks -> Remove the rest
 //! ```
 //!
-//! Only the mutator takes steps, so what it has read under the read lock is still so under the write lock; but a
-//! pin may come between any two holds of the lock, and stops it there.
+//! The sweep also computes etcd's compaction hash, over the rows as they were before removal.
+//!
+//! Only the store's writer runs compaction steps, so data read under the read lock is still valid
+//! under the write lock. A reader can add a pin between any two steps, which pauses the compaction.
 
 use bytes::Bytes;
 
@@ -24,18 +25,19 @@ use crate::error::RequestError;
 use crate::museum::{self, Bug};
 use crate::types::Revision;
 
-/// Rows moved under one hold of the lock.
+/// The maximum number of rows moved per lock acquisition.
 const MOVE_ROWS: usize = if cfg!(test) { 3 } else { 64 };
-/// Compaction hashes that are remembered.
+/// The number of recent compaction hashes to keep.
 const HASHES_MAX: usize = 10;
 
-/// One compaction whose rows are being removed.
+/// The progress of one compaction whose rows are being removed.
 #[derive(Debug)]
 pub(super) struct CompactionJob {
     revision: i64,
-    /// The boundary before.
+    /// The previous compact revision.
     previous: i64,
-    /// Whether all rows since the boundary before are there to be hashed.
+    /// Whether to record the compaction hash. As in etcd, this requires that the previous
+    /// compaction had finished.
     records_hash: bool,
     phase: Phase,
 }
@@ -50,24 +52,24 @@ enum Phase {
     Sweep(Sweep),
 }
 
-/// What was marked.
+/// A summary of the rows that the mark phase decided to keep.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeptRows {
-    /// Any row.
+    /// Whether any row is kept.
     any: bool,
-    /// One that is no tombstone.
+    /// Whether any kept row is not a tombstone.
     live: bool,
 }
 
 #[derive(Debug)]
 struct Sweep {
     segment: usize,
-    /// The segment that takes in the rows of emptied ones.
+    /// The earlier history segment into which the surviving rows are merged, if they fit.
     target: usize,
     stage: Stage,
     kept: KeptRows,
     hasher: Hasher,
-    /// Rows that are gone.
+    /// The number of rows removed so far.
     removed: usize,
 }
 
@@ -78,18 +80,19 @@ enum Stage {
     Remove,
 }
 
-/// What one hold of the lock came to.
+/// The result of one compaction step.
 enum Progress {
-    /// A reader needs the rows.
+    /// A reader has pinned the rows, so the step did nothing.
     Pinned,
-    /// So many rows or keys were handled.
+    /// The step processed this number of rows or keys.
     Rows(usize),
-    /// The phase is over.
+    /// The compaction has finished.
     Done,
 }
 
 impl Store {
-    /// Moves the boundary: reads below `revision` are refused from now on. The rows go in [`Self::compact_step`].
+    /// Advances the compact revision, so that reads below `revision` fail. [`Self::compact_step`]
+    /// removes the rows later.
     pub fn compact(&mut self, revision: Revision) -> Result<(), RequestError> {
         let mut state = self.shared.write();
         if revision.0 <= state.compacted {
@@ -106,18 +109,19 @@ impl Store {
         Ok(())
     }
 
-    /// Whether rows are still to be removed.
+    /// Returns whether a compaction still has rows to remove.
     pub fn is_compacting(&self) -> bool {
         !self.jobs.is_empty()
     }
 
-    /// Whether the last [`Self::compact_step`] found the rows still needed: trying again at once is of no use.
+    /// Returns whether a reader's pin blocked the last [`Self::compact_step`], in which case an
+    /// immediate retry is pointless.
     pub fn is_compaction_blocked(&self) -> bool {
         self.is_compaction_blocked
     }
 
-    /// Removes compacted rows: looks at about `rows_max` keys or rows. Returns whether nothing is left to do; it may
-    /// also not have got on at all, because of a [`super::Pin`].
+    /// Advances compaction by about `rows_max` keys or rows, and returns whether it has finished.
+    /// Makes no progress while a [`super::Pin`] protects the rows.
     pub fn compact_step(&mut self, rows_max: usize) -> bool {
         let mut rows = 0;
         self.is_compaction_blocked = false;
@@ -139,18 +143,18 @@ impl Store {
         self.jobs.is_empty()
     }
 
-    /// The last compaction asked for, `scheduledCompactRev` of the image.
+    /// Returns the revision of the last requested compaction (etcd's `scheduledCompactRev`).
     pub fn scheduled_compaction(&self) -> Option<Revision> {
         self.shared.read().scheduled.map(Revision)
     }
 
-    /// The last compaction whose rows are gone, `finishedCompactRev` of the image.
+    /// Returns the revision of the last completed compaction (etcd's `finishedCompactRev`).
     pub fn finished_compaction(&self) -> Option<Revision> {
         self.shared.read().finished.map(Revision)
     }
 }
 
-/// Moves the boundary of a state.
+/// Advances the compact revision of `state`, and returns the job that removes the rows.
 pub(super) fn begin(state: &mut State, revision: i64, records_hash: bool) -> CompactionJob {
     let previous = std::mem::replace(&mut state.compacted, revision);
     state.scheduled = Some(revision);
@@ -212,7 +216,7 @@ impl CompactionJob {
 
     fn finish(&mut self, shared: &Shared) {
         let Phase::Sweep(sweep) = &self.phase else {
-            panic!("a compaction ends with its sweep")
+            panic!("a compaction can finish only in the sweep phase")
         };
         let mut state = shared.write();
         state.history.drop_empty();
@@ -235,7 +239,8 @@ impl CompactionJob {
     }
 }
 
-/// Visits the next leaf of the index; returns the number of its keys, 0 if there is none left.
+/// Runs the mark phase on the next index leaf. Returns the number of keys visited, or 0 if no keys
+/// are left.
 fn mark_leaf(
     state: &mut State,
     compacted: i64,
@@ -300,7 +305,7 @@ impl Sweep {
         }
         let rows = state.history.segment(self.segment).len();
         match self.stage {
-            Stage::Hash => panic!("hashed above"),
+            Stage::Hash => panic!("the hash stage was completed above"),
             Stage::Move { row } if row < rows => {
                 let end = rows.min(row + MOVE_ROWS);
                 for row in row..end {
@@ -324,7 +329,8 @@ impl Sweep {
         }
     }
 
-    /// Rows since the boundary before count, older ones if they stay; if nothing stays, all count.
+    /// Adds the current segment to the compaction hash. As in etcd, rows at or below the `previous`
+    /// compact revision are hashed only if they are kept, or if no row at all is kept.
     fn hash(&mut self, state: &State, compacted: i64, previous: i64) {
         for row in state.history.segment(self.segment) {
             let main = state.arena.main(*row);
@@ -339,7 +345,8 @@ impl Sweep {
     }
 }
 
-/// If the row stays but its chunk does not deserve to, moves it and mends what points to it.
+/// Moves a kept row out of a sparse chunk so that the chunk can be freed, and updates all
+/// references to the row. Does nothing for other rows.
 fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     let State {
         arena,
@@ -352,7 +359,7 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
         return;
     }
     let (main, sub) = arena.revision(old);
-    // It is the oldest of its key: the mark has cut off what was before.
+    // The mark phase unlinked all older versions, so the row has no predecessor.
     let new = NewRow {
         previous: Location::NONE,
         main,
@@ -376,7 +383,8 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     arena.remove(old);
 }
 
-/// Removes the rows of a segment that do not stay from everything but the history; returns the others.
+/// Removes a segment's compacted rows from the arena, and returns the surviving rows. The caller
+/// updates the history.
 fn sweep_segment(state: &mut State, compacted: i64, segment: usize) -> Vec<Location> {
     let rows = state.history.segment(segment).to_vec();
     let mut retained = Vec::with_capacity(rows.len());

@@ -1,6 +1,6 @@
-//! The conditions of a transaction, and the checks that its chosen path must pass before anything is written.
+//! Evaluates transaction compares, and validates the revisions of ranges in transactions.
 //!
-//! Both are asked about the state before the transaction, nested ones included.
+//! Both use the state before the transaction, even for nested transactions.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,7 +11,7 @@ use super::state::{KeyRange, Shared};
 use super::stored_record::StoredRecord;
 use crate::error::RequestError;
 
-/// Whether all conditions hold at a revision.
+/// Returns whether all `compares` are true at `revision`.
 pub(super) fn all_hold(shared: &Shared, revision: i64, compares: &[pb::Compare]) -> bool {
     compares
         .iter()
@@ -41,7 +41,7 @@ fn holds(shared: &Shared, revision: i64, compare: &pb::Compare) -> Result<bool, 
             return Ok(false);
         }
     }
-    // No value equals a missing one, and none differs from it.
+    // If no key matched, a value compare always fails, and other targets compare as zero.
     Ok(found
         || (!is_target(compare, CompareTarget::Value) && holds_for(compare, &KeyValue::default())))
 }
@@ -52,7 +52,7 @@ fn is_target(compare: &pb::Compare, target: CompareTarget) -> bool {
 
 fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
     let union = compare.target_union.as_ref();
-    // An operand of another kind than the target counts as zero.
+    // An operand whose type does not match the target is treated as zero.
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => {
             let operand = if let Some(TargetUnion::Value(value)) = union {
@@ -105,7 +105,8 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// The check of a range inside a transaction. Unlike outside of one, a negative revision is a compacted one.
+/// Validates the revision of a range request inside a transaction. A negative revision can fail as
+/// compacted here, whereas a standalone range treats it as the current revision.
 pub(super) fn check_range(
     shared: &Shared,
     current: i64,

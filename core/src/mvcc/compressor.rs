@@ -1,14 +1,16 @@
-//! Packing: long values are compressed, chunk by chunk, while everything else goes on.
+//! Background compression of large values, one arena chunk at a time.
 //!
-//! A driver calls [`Packer::step`] on whatever thread it likes, whenever it likes. No answer of the store depends on how
-//! far that has come, only the memory that it takes. Any number of packers may work at once. Where they fall too far behind,
-//! whoever adds rows packs, too ([`catch_up`]). The newest chunks are left as they are, since watches and updates read their
-//! rows right away. Values that are borrowed from files come first: later versions are to be differences from them.
-//! What does not compress is noted for [`super::loans`].
+//! A driver may call [`Compressor::step`] at any time and on any thread, and may run several
+//! compressors at once. Their progress affects only memory use, never the result of a read. If they
+//! fall too far behind, the writer compresses too, as backpressure ([`catch_up`]).
+//!
+//! The newest chunks stay uncompressed, because watches and updates are about to read them.
+//! File-backed values are compressed first, so that later versions can be deltas against them.
+//! Incompressible values are queued for [`super::offload`].
 //!
 //! ```text
-//! take a full chunk, in order of age │ compress, open, compare │ put it back, if the old one is still there
-//!        under the lock              │      without it         │        under the lock
+//! take the oldest full chunk │ compress and verify │ swap it in, if the chunk is unchanged
+//!       under the lock       │  without the lock   │            under the lock
 //! ```
 
 use std::sync::Arc;
@@ -21,32 +23,33 @@ use super::state::Shared;
 use super::stored_record::{self, RecordCompressor};
 use super::training::Trainer;
 
-/// Bytes of rows that may wait to be packed: what a store takes at most beyond its size at rest. Most stores are smaller, and
-/// no burst of writes waits for packing there.
+/// The maximum size of the rows that await compression; beyond it, the writer compresses too. This
+/// bounds the extra memory of a write burst. Most stores are smaller, so their writes never wait.
 pub const COMPRESSION_BACKLOG_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 512 << 20 };
 
-/// Shorter values are not worth packing.
+/// The minimum size of a value that is worth compressing.
 pub(super) const VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 10 };
 
-/// The memory of a file is given back each time that so much of it was read.
+/// The number of bytes to read from a mapped file before releasing its resident pages.
 const RELEASE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 
-/// How rows are chosen.
+/// Settings that select which rows to compress.
 #[derive(Clone, Copy, Debug)]
 struct Policy {
-    /// Full chunks that are left as they are, being the newest.
+    /// The number of most recent full chunks that stay uncompressed.
     newest_chunks: usize,
-    /// Shorter values stay as they are.
+    /// The minimum size of a value to compress.
     value_bytes_min: usize,
-    /// Whether only rows are packed that become shorter.
+    /// Whether to keep a value uncompressed if compression saves too little.
     require_savings: bool,
-    /// Bytes of long values from one dictionary to the next at least; that grows with their number.
+    /// The bytes of large values to see before training the first dictionary. The interval then
+    /// grows exponentially.
     training_bytes: usize,
-    /// Whether about half of the records count as such that do not compress.
+    /// Whether to treat about half of all records as incompressible, for tests.
     skips_half: bool,
 }
 
-/// What pays.
+/// The production policy, which compresses only values for which it pays off.
 const DEFAULT_POLICY: Policy = Policy {
     newest_chunks: if cfg!(test) { 1 } else { 16 },
     value_bytes_min: VALUE_BYTES_MIN,
@@ -54,7 +57,7 @@ const DEFAULT_POLICY: Policy = Policy {
     training_bytes: if cfg!(test) { 1 << 10 } else { 2 << 20 },
     skips_half: false,
 };
-/// All that can be done, for tests.
+/// A policy for tests, which compresses every value.
 const EAGER_POLICY: Policy = Policy {
     newest_chunks: 0,
     value_bytes_min: 1,
@@ -63,12 +66,12 @@ const EAGER_POLICY: Policy = Policy {
     skips_half: false,
 };
 
-/// Packs the rows of a store; see [`super::View::packer`].
+/// Compresses the large values of a store in the background; see [`super::View::compressor`].
 #[derive(Debug)]
 pub struct Compressor {
     shared: Arc<Shared>,
     worker: Worker,
-    /// Which contents of the store it has trained on.
+    /// The store's epoch at the last step. When a snapshot changes the epoch, training restarts.
     epoch: u64,
 }
 
@@ -81,14 +84,15 @@ impl Compressor {
         }
     }
 
-    /// Makes it pack every row there is, whether or not that pays: so that a small store in a test has packed rows, too.
+    /// Compresses every value, even if that saves nothing, so that tests with small stores exercise
+    /// compression.
     pub fn eager(self) -> Self {
         let worker = Worker::new(EAGER_POLICY);
         Self { worker, ..self }
     }
 
-    /// As [`Self::eager`], but it takes about half of the rows for such that do not compress: so that files lend values in
-    /// a test, whatever they hold.
+    /// Like [`Self::eager`], but treats about half of the rows as incompressible, so that tests
+    /// exercise offloading with any data.
     pub fn eager_skipping_half(self) -> Self {
         let skips_half = true;
         let worker = Worker::new(Policy {
@@ -98,8 +102,8 @@ impl Compressor {
         Self { worker, ..self }
     }
 
-    /// Packs the next chunk: under a millisecond, but now and then a tenth of a second, to learn what values have in common.
-    /// Returns whether there may be more to do.
+    /// Compresses the next chunk, and returns whether there may be more work. Usually takes under 1
+    /// ms, or about 100 ms when it trains a dictionary.
     pub fn step(&mut self) -> bool {
         let (next, epoch) = {
             let mut state = self.shared.write_background();
@@ -125,13 +129,13 @@ impl Compressor {
     }
 }
 
-/// Whether more waits to be packed than may.
+/// Returns whether the compression backlog exceeds its limit.
 pub(super) fn is_behind(arena: &Arena) -> bool {
     arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX
 }
 
-/// For the mutator: packs what is too much, which is about as much as it has just added. It trains no dictionary, since
-/// all writes would wait for that.
+/// Compresses chunks on the writer's thread until the backlog is within its limit, which is about
+/// as much as the writer just added. Trains no dictionary, because that would stall all writes.
 pub(super) fn catch_up(shared: &Shared) {
     let mut worker = Worker {
         trainer: None,
@@ -151,13 +155,13 @@ pub(super) fn catch_up(shared: &Shared) {
     }
 }
 
-/// What is done without the lock, and what is kept for it.
+/// The state for the compression work that runs outside the store's lock.
 #[derive(Debug)]
 struct Worker {
     policy: Policy,
     encoder: RecordCompressor,
     trainer: Option<Trainer>,
-    /// Borrowed bytes that were read since memory was last given back.
+    /// The bytes read from mapped files since their resident pages were last released.
     unreleased_bytes: usize,
 }
 
@@ -172,7 +176,8 @@ impl Worker {
     }
 
     fn next(&self, arena: &mut Arena) -> NextChunk {
-        // Files can wait, and writers are not to.
+        // A large in-memory backlog takes priority over file-backed values, because it would soon
+        // slow down the writer.
         if arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX / 2
             && let next @ (NextChunk::Chunk(_) | NextChunk::Skipped) = self.next_in_memory(arena)
         {
@@ -196,7 +201,7 @@ impl Worker {
         trainer.train(current, self.policy.require_savings)
     }
 
-    /// The records of a chunk, packed; `None` if they are too long for one.
+    /// Compresses the records of a chunk. Returns `None` if the result is too large for one chunk.
     fn compress_chunk(&mut self, chunk: &FrozenChunk) -> Option<RewriteOutcome> {
         let mut rewritten = RewrittenChunk::default();
         let (mut has_changed, mut incompressible_bytes) = (false, 0);
@@ -237,7 +242,7 @@ impl Worker {
         })
     }
 
-    /// The record with its value out of the file.
+    /// Returns the complete record, reading its value from the backing file.
     fn read_file_backed(&mut self, record: &[u8], file_backed: &Base) -> Vec<u8> {
         let mut encoded = Vec::new();
         stored_record::append(record, file_backed, &mut encoded);
@@ -251,7 +256,7 @@ impl Worker {
         encoded
     }
 
-    /// Appends the record: packed, with the base that is returned, or as it is.
+    /// Appends `record` to `out`, compressed if possible. Returns its base if it was compressed.
     fn compress_record(
         &mut self,
         record: &[u8],

@@ -1,24 +1,25 @@
-//! How much a store was used since it was made: for metrics, never for a decision.
+//! Operation counters of the store. They feed metrics and never affect behavior.
 
-/// What was done to a store; grows only.
+/// Monotonic counters of the operations on a store since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Ranges read inside of transactions that write; those of a [`super::View`] are its reader's.
+    /// The number of range reads in write transactions. Reads through a [`super::View`] are
+    /// excluded.
     pub ranges: u64,
-    /// Keys put.
+    /// The number of puts.
     pub puts: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the keys and values of all puts, in bytes.
     pub put_bytes: u64,
-    /// Ranges deleted, also those without a key.
+    /// The number of range deletes, including those that matched no key.
     pub deletes: u64,
-    /// Transactions of more than one of these.
+    /// The number of transactions with more than one range, put or delete.
     pub txns: u64,
-    /// Rows that compactions removed.
+    /// The number of rows removed by compaction.
     pub rows_compacted: u64,
 }
 
 impl Counts {
-    /// Takes in what one transaction did.
+    /// Adds the counters of one finished transaction.
     pub(super) fn end_txn(&mut self, txn: &Self) {
         self.ranges += txn.ranges;
         self.puts += txn.puts;

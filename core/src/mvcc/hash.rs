@@ -1,12 +1,14 @@
-//! `HashKV`: the checksum by which members compare what they hold.
+//! `HashKV`: the checksum that members compare to detect corruption.
 //!
-//! CRC-32C over the bucket's name and then, in revision order, key and record of each row that counts. Rows above the
-//! compact revision count up to the asked one. Of the others those count that the asked revision still shows, so that
-//! members at different points of removing rows agree. A tombstone right at the compact revision never counts, since
-//! old versions of etcd drop it.
+//! The hash is a CRC-32C of the bucket name, followed by the bbolt key and record of each included
+//! row in revision order. It includes all rows above the compact revision, up to the requested
+//! revision. Older rows are included only if they are visible at the requested revision, so that
+//! the result does not depend on compaction progress. A tombstone at exactly the compact revision
+//! is never included, because old etcd versions drop it.
 //!
-//! Where a revision shows no key at all, etcd has two hashes: one made from the rows, and another one remembered from
-//! the compaction to that revision. Both are kept, so that answers equal etcd's, and comparisons leave such revisions out.
+//! For a revision with no live keys, etcd can return two different hashes: one computed from the
+//! rows, and one cached by a compaction to that revision. Quorate reproduces both, so corruption
+//! checks skip such revisions.
 
 use bytes::Bytes;
 
@@ -17,26 +19,26 @@ use super::view::{Pin, View};
 use crate::error::RequestError;
 use crate::types::Revision;
 
-/// Rows taken under one hold of the lock.
+/// The number of rows read per lock acquisition.
 const BATCH_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// CRC-32C over rows as the image holds them.
+/// An incremental CRC-32C over rows, in the format of a checkpoint's `key` bucket.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hasher(u32);
 
 impl Hasher {
-    /// The hash of no rows.
+    /// Starts a hash, seeded with the bucket name.
     pub(super) fn new() -> Self {
         Self(crc32c::crc32c(b"key"))
     }
 
-    /// Adds a row.
+    /// Adds a row from the arena to the hash.
     pub(super) fn add(&mut self, arena: &Arena, row: Location) {
         let append = |crc| arena.append_checksum(crc, row);
         self.add_record(arena.revision(row), row.is_tombstone(), append);
     }
 
-    /// Adds a row whose record `append` adds to a checksum.
+    /// Adds a row to the hash. `append` must extend the given CRC with the row's record.
     fn add_record(
         &mut self,
         (main, sub): (i64, i64),
@@ -52,18 +54,18 @@ impl Hasher {
         self.0 = append(crc32c::crc32c_append(self.0, &key[..len]));
     }
 
-    /// The checksum.
+    /// Returns the hash of the rows added so far.
     pub(super) fn sum(self) -> u32 {
         self.0
     }
 }
 
-/// The rows that a revision shows, as far as they are not above another one. Locations stay as they are while the
-/// store is pinned.
+/// A bitmap of the rows at or below the compact revision that are visible at some revision. Valid
+/// only while the store is pinned, because compaction moves rows.
 #[derive(Debug, Default)]
 struct VisibleRows {
     chunks: Vec<Vec<u64>>,
-    /// Whether the revision shows any key at all.
+    /// Whether any key exists at the revision, including keys above the compact revision.
     any: bool,
 }
 
@@ -88,7 +90,7 @@ impl VisibleRows {
     }
 }
 
-/// Answers `HashKV`.
+/// Computes `HashKV` at `revision`, or returns the hash cached by a compaction to that revision.
 pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError> {
     loop {
         if let Some(cached) = view
@@ -113,7 +115,7 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError
         } else {
             revision
         };
-        // `None`: the whole store was replaced meanwhile.
+        // `None` means that a snapshot replaced the store during the scan, so retry.
         if let Some(hash) = hash_pinned(view, &pin, at, compacted) {
             return Ok(HashKv {
                 hash,
@@ -129,7 +131,8 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     if compacted >= 0 {
         visible = find_visible_rows(view, pin, revision, compacted)?;
         if !visible.any {
-            // etcd then hashes every row it still has, which is what the finished compaction leaves.
+            // With no live keys, etcd hashes all of its rows, which are those that survive the
+            // compaction.
             visible = find_visible_rows(view, pin, compacted, compacted)?;
         }
     }
@@ -155,7 +158,8 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     }
 }
 
-/// The rows not above `compacted` that `revision` shows.
+/// Returns the rows at or below `compacted` that are visible at `revision`, or `None` if a snapshot
+/// replaced the store.
 fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<VisibleRows> {
     let mut visible = VisibleRows::default();
     let mut resume: Option<Bytes> = None;
@@ -164,7 +168,7 @@ fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> O
         if !pin.matches_epoch(state) {
             return None;
         }
-        // From the empty key on, which a revision bump leaves behind.
+        // Start at the empty key, to include the placeholder row that a revision bump writes.
         resume = state.walk(KeyRange::new(&[], &[0]), resume.as_ref(), revision, |row| {
             visible.any = true;
             if state.arena.main(row) <= compacted {

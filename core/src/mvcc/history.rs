@@ -1,31 +1,32 @@
-//! The history: every row of the store in revision order.
+//! The revision index: all rows of the store in revision order, as a segmented array.
 //!
-//! A list of segments, each a short array of locations, so that growing never moves more than a segment and a
-//! compaction can work segment by segment. It never looks into records beyond their revision.
+//! Each segment is a short array of row locations, so appending never reallocates more than one
+//! segment, and compaction can work one segment at a time. Only revisions are read, never records.
 //!
 //! ```text
-//! segments   [(2,0)..] [(900,3)..] [..]     sorted by first revision; emptied ones stay until the sweep ends
+//! segments   [(2,0)..] [(900,3)..] [..]     sorted by first revision; may be empty during a sweep
 //! ```
 
 use super::arena::{Arena, Location};
 
-/// Rows of a segment.
+/// The maximum number of rows in a segment.
 const SEGMENT_ROWS: usize = if cfg!(test) { 8 } else { 512 };
 
 #[derive(Debug)]
 struct Segment {
-    /// Not above the revision of the first row; those of the segments ascend.
+    /// A lower bound on the (main, sub) revision of the first row. Segments are sorted by this
+    /// field.
     first: (i64, i64),
     rows: Vec<Location>,
 }
 
-/// All rows, oldest first.
+/// The locations of all rows, ordered by revision.
 #[derive(Debug, Default)]
 pub(super) struct History {
     segments: Vec<Segment>,
 }
 
-/// A place in the history; valid until the next change.
+/// A position in the history, valid until the history changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HistoryPosition {
     segment: usize,
@@ -33,11 +34,12 @@ pub(super) struct HistoryPosition {
 }
 
 impl History {
-    /// Adds the newest row.
+    /// Appends a row, whose revision must be the highest so far.
     pub(super) fn push(&mut self, revision: (i64, i64), location: Location) {
         match self.segments.last_mut() {
             Some(last) if last.rows.is_empty() => {
-                // Its old rows may live on in the segment before.
+                // Compaction may have merged this segment's rows into an earlier one, so reset its
+                // bound.
                 last.first = revision;
                 last.rows.push(location);
             }
@@ -53,13 +55,13 @@ impl History {
         }
     }
 
-    /// The place of the first row at or above a revision.
+    /// Returns the position of the first row whose revision is at least `from`.
     pub(super) fn seek(&self, arena: &Arena, from: (i64, i64)) -> HistoryPosition {
         let mut segment = self
             .segments
             .partition_point(|segment| segment.first <= from)
             .saturating_sub(1);
-        // A sweep may have moved this segment's rows into the one before.
+        // Compaction may have merged this segment's rows into an earlier segment.
         while segment > 0 && self.segments[segment].rows.is_empty() {
             segment -= 1;
         }
@@ -71,7 +73,7 @@ impl History {
         HistoryPosition { segment, row }
     }
 
-    /// The rows from a place on.
+    /// Iterates over the rows in revision order, starting at `from`.
     pub(super) fn iter(&self, from: HistoryPosition) -> impl Iterator<Item = Location> {
         let first = self
             .segments
@@ -84,27 +86,28 @@ impl History {
             .copied()
     }
 
-    /// The number of segments.
     pub(super) fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// The rows of one segment.
+    /// Returns the rows of the segment with index `number`.
     pub(super) fn segment(&self, number: usize) -> &[Location] {
         &self.segments[number].rows
     }
 
-    /// Puts a moved row in its old one's place.
+    /// Updates the location of a row that compaction has moved.
     pub(super) fn set(&mut self, segment: usize, number: usize, row: Location) {
         self.segments[segment].rows[number] = row;
     }
 
-    /// Replaces the rows of a segment by fewer ones, in the same order. If they fit into segment `target`, which
-    /// comes before and is followed only by empty ones, they go there. Returns the segment where they are.
+    /// Replaces the rows of segment `number` with `rows`, the ones that survive compaction.
+    ///
+    /// If they fit, they are appended to the earlier segment `target` instead; all segments in
+    /// between must be empty. Returns the index of the segment that holds them.
     pub(super) fn shrink(&mut self, number: usize, target: usize, rows: Vec<Location>) -> usize {
         assert!(
             target <= number && rows.len() <= self.segments[number].rows.len(),
-            "a sweep only removes"
+            "a sweep never adds rows or moves them forward"
         );
         if target < number && self.segments[target].rows.len() + rows.len() <= SEGMENT_ROWS {
             self.segments[target].rows.extend_from_slice(&rows);
@@ -119,12 +122,12 @@ impl History {
         number
     }
 
-    /// Forgets emptied segments.
+    /// Removes the segments that compaction has emptied.
     pub(super) fn drop_empty(&mut self) {
         self.segments.retain(|segment| !segment.rows.is_empty());
     }
 
-    /// Bytes that the history takes.
+    /// Returns the heap memory used by the history, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let rows: usize = self
             .segments

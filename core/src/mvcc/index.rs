@@ -1,13 +1,13 @@
-//! The index: for every key the location of its newest row, in key order.
+//! The key index: a two-level B+ tree that maps each key to the location of its newest row.
 //!
-//! Two levels: a sorted list of wide leaves. Both are searched by [`Heads`], numbers that stand for keys; only equal
-//! numbers need a look at a record. Each leaf counts its live keys, so that counting a range touches two leaves and
-//! adds up the rest. Older rows are not here: they hang on the newest one.
+//! Both levels are searched with [`AbbreviatedKeys`], so records are read only to break ties. Each
+//! leaf has a count of its live keys, so counting a range scans only the two boundary leaves. Older
+//! rows of a key are not indexed; they form a linked list from the newest row.
 //!
 //! ```text
-//! lows             "/pods/b.."   "/pods/k.."         of each leaf but the first: no key of it is below
-//! live    403      512           377
-//! leaves  [Location ..] ..
+//! separators         "/pods/b.."   "/pods/k.."         lower bound of each leaf but the first
+//! live        403    512           377
+//! leaves      [Location ..] ..
 //! ```
 
 use std::hint::black_box;
@@ -15,32 +15,33 @@ use std::hint::black_box;
 use super::abbreviated_keys::{self, AbbreviatedKeys};
 use super::arena::{Arena, Location};
 
-/// Keys of a leaf.
+/// The maximum number of keys in a leaf.
 const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
 const LEAF_GROWTH: usize = 32;
 
-/// About as many loads as a processor has under way.
+/// The number of keys prefetched together: about as many as a CPU's outstanding memory loads.
 pub(crate) const PREFETCHED_KEYS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Leaf {
     abbrevs: AbbreviatedKeys,
     rows: Vec<Location>,
-    /// No row of the leaf has a higher main revision.
+    /// An upper bound on the main revisions of the leaf's rows.
     main_max: i64,
 }
 
-/// A row with what sorts it by key, so that the record is seldom looked at: there are very many, and they lie anywhere.
+/// A row with an abbreviated key, so that sorting rarely has to read its record, which would be a
+/// cache miss.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SortableRow {
-    /// The sixteen bytes of the key after what all keys begin with, big-endian, padded with zeros.
+    /// The 16 key bytes after the prefix common to all keys, big-endian and padded with zeros.
     pub(super) abbrev: u128,
     pub(super) main: i64,
     pub(super) row: Location,
 }
 
 impl SortableRow {
-    /// A row with this key, of which the first bytes are those of all keys.
+    /// Abbreviates `key`, skipping its first `prefix_len` bytes, which all keys share.
     pub(super) fn new(key: &[u8], prefix_len: usize, main: i64, row: Location) -> Self {
         let rest = key.get(prefix_len..).unwrap_or(&[]);
         let mut abbrev = [0; 16];
@@ -51,43 +52,44 @@ impl SortableRow {
     }
 }
 
-/// The newest row of each key.
+/// An ordered map from each key to its newest row.
 #[derive(Debug)]
 pub(super) struct Index {
-    /// For each leaf but the first a key that none of its own is below, and none of the leaf before reaches.
+    /// `separators[i]` is greater than all keys in leaf `i`, and at most the first key in leaf
+    /// `i + 1`.
     separators: Vec<Box<[u8]>>,
     separator_abbrevs: AbbreviatedKeys,
     leaves: Vec<Leaf>,
-    /// Keys of each leaf whose newest row is not a tombstone.
+    /// For each leaf, the number of keys whose newest row is not a tombstone.
     live: Vec<u32>,
 }
 
-/// A place in the index; valid until a key is inserted or removed.
+/// A position in the index, valid until a key is inserted or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct IndexPosition {
     leaf: usize,
     row: usize,
 }
 
-/// The keys of a leaf that are in a range.
+/// The part of one leaf that lies within a key range.
 #[derive(Debug)]
 pub(super) struct LeafPart<'a> {
     pub(super) rows: &'a [Location],
-    /// None of the rows has a higher main revision.
+    /// An upper bound on the main revisions of `rows`.
     pub(super) main_max: i64,
-    /// The number of live ones, if the leaf is whole.
+    /// The cached number of live keys, if `rows` is the whole leaf.
     live: Option<u32>,
 }
 
 impl LeafPart<'_> {
-    /// The number of live ones, as of the newest row of each.
+    /// Returns the number of keys whose newest row is not a tombstone.
     pub(super) fn live(&self) -> u64 {
         u64::from(self.live.unwrap_or_else(|| count_live(self.rows)))
     }
 }
 
 impl Index {
-    /// An index without keys.
+    /// Creates an empty index.
     pub(super) fn new() -> Self {
         Self {
             separators: Vec::new(),
@@ -97,7 +99,8 @@ impl Index {
         }
     }
 
-    /// Builds the index of rows that are sorted by key, one a key. Their heads begin after `prefix_len` bytes.
+    /// Bulk-loads an index from `rows`, which must be sorted by key, with one row per key. Their
+    /// abbreviated keys start at byte `prefix_len`.
     pub(super) fn build(arena: &Arena, rows: &[SortableRow], prefix_len: usize) -> Self {
         let mut index = Self::new();
         for (number, part) in rows.chunks(LEAF_KEYS_MAX * 15 / 16).enumerate() {
@@ -114,7 +117,7 @@ impl Index {
         index
     }
 
-    /// Where the key is, or else where it would be.
+    /// Returns `Ok` with the position of `key`, or `Err` with the position at which to insert it.
     pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> Result<IndexPosition, IndexPosition> {
         let leaf = self.leaf_of(key);
         match self.leaves[leaf].find(arena, key) {
@@ -123,8 +126,10 @@ impl Index {
         }
     }
 
-    /// Brings into the processor's cache what finding these keys reads. One search waits for memory five times in a row; here
-    /// each of those steps is made for all keys, whose loads go on side by side.
+    /// Loads the memory that lookups of `keys` will read into the CPU cache.
+    ///
+    /// One lookup takes five dependent cache misses. Running each stage for all keys at once lets
+    /// the CPU overlap them.
     pub(super) fn prefetch(&self, arena: &Arena, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let leaves = keys.map(|key| key.map(|key| (key, &self.leaves[self.leaf_of(key)])));
         let abbrevs = leaves
@@ -138,7 +143,7 @@ impl Index {
         arena.prefetch(rows.into_iter().flatten());
     }
 
-    /// The place after the last key.
+    /// Returns the position after the last key.
     pub(super) fn end(&self) -> IndexPosition {
         IndexPosition {
             leaf: self.leaves.len(),
@@ -146,7 +151,7 @@ impl Index {
         }
     }
 
-    /// The place after this one, if there is a key here.
+    /// Returns the position after `position`, which must refer to a key.
     pub(super) fn after(position: IndexPosition) -> IndexPosition {
         IndexPosition {
             row: position.row + 1,
@@ -154,12 +159,12 @@ impl Index {
         }
     }
 
-    /// The newest row of the key at this place.
+    /// Returns the newest row of the key at `position`.
     pub(super) fn row(&self, position: IndexPosition) -> Location {
         self.leaves[position.leaf].rows[position.row]
     }
 
-    /// The newest rows from one place to another, with their places.
+    /// Iterates over the position and newest row of each key in `from..to`.
     pub(super) fn iter(
         &self,
         from: IndexPosition,
@@ -173,7 +178,7 @@ impl Index {
         })
     }
 
-    /// The newest rows from one place to another by leaf, with what can be told of each leaf at once.
+    /// Iterates over the keys in `from..to`, one leaf at a time.
     pub(super) fn leaves(
         &self,
         from: IndexPosition,
@@ -197,7 +202,7 @@ impl Index {
         })
     }
 
-    /// Adds a key at the place where [`Self::find`] missed it.
+    /// Inserts a new key at the position that [`Self::find`] returned in `Err`.
     pub(super) fn insert(
         &mut self,
         arena: &Arena,
@@ -212,7 +217,7 @@ impl Index {
         self.live[position.leaf] += u32::from(!row.is_tombstone());
     }
 
-    /// Puts another row in the place of a key's newest one.
+    /// Sets the newest row of the key at `position`.
     pub(super) fn replace(&mut self, arena: &Arena, position: IndexPosition, row: Location) {
         let leaf = &mut self.leaves[position.leaf];
         leaf.main_max = leaf.main_max.max(arena.main(row));
@@ -222,7 +227,7 @@ impl Index {
         *slot = row;
     }
 
-    /// The number of live keys from one place to another, as of the newest row of each.
+    /// Returns the number of keys in `from..to` whose newest row is not a tombstone.
     pub(super) fn count_live(&self, from: IndexPosition, to: IndexPosition) -> u64 {
         if from >= to {
             return 0;
@@ -242,7 +247,8 @@ impl Index {
         between + u64::from(first) + u64::from(last)
     }
 
-    /// The leaf where the keys after this one begin, and their first one's number in it; `None` if there are none.
+    /// Returns the leaf index and the offset within that leaf of the first key greater than
+    /// `after`, or `None` if there is no such key.
     pub(super) fn next_leaf(&self, arena: &Arena, after: Option<&[u8]>) -> Option<(usize, usize)> {
         let from = match after {
             None => IndexPosition { leaf: 0, row: 0 },
@@ -255,12 +261,12 @@ impl Index {
             .map(|(position, _)| (position.leaf, position.row))
     }
 
-    /// The newest rows of the keys of one leaf.
+    /// Returns the newest row of each key in a leaf.
     pub(super) fn leaf(&self, leaf: usize) -> &[Location] {
         &self.leaves[leaf].rows
     }
 
-    /// Keeps only the keys of a leaf for which the answer is true, in order.
+    /// Retains only the keys of a leaf for whose offset `keep` returns true.
     pub(super) fn retain(&mut self, leaf: usize, mut keep: impl FnMut(usize) -> bool) {
         let Leaf { abbrevs, rows, .. } = &mut self.leaves[leaf];
         abbrevs.retain(&mut keep);
@@ -272,7 +278,7 @@ impl Index {
         self.live[leaf] = count_live(rows);
     }
 
-    /// Joins a leaf with the one before if both are short enough to stay half empty.
+    /// Merges a leaf into its predecessor if the result is at most half full.
     pub(super) fn merge_with_previous(&mut self, arena: &Arena, leaf: usize) {
         if leaf == 0
             || self.leaves[leaf - 1].rows.len() + self.leaves[leaf].rows.len() > LEAF_KEYS_MAX / 2
@@ -288,7 +294,7 @@ impl Index {
         self.leaves[leaf - 1] = Leaf::build(arena, rows);
     }
 
-    /// Bytes that the index takes.
+    /// Returns the heap memory used by the index, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let leaf_bytes = |leaf: &Leaf| {
             leaf.abbrevs.memory_bytes() + leaf.rows.capacity() * size_of::<Location>()
@@ -303,14 +309,15 @@ impl Index {
         leaves + separators + self.separator_abbrevs.memory_bytes() + self.leaves.capacity() * top
     }
 
-    /// Panics if the index is not what it should be: sorted keys, right heads, right counts.
+    /// Panics unless the keys are sorted and the separators, abbreviated keys and counts match
+    /// them.
     pub(super) fn check(&self, arena: &Arena) {
         assert_eq!(
             self.separators.len() + 1,
             self.leaves.len(),
-            "every leaf but the first has a low"
+            "every leaf but the first has a separator"
         );
-        assert!(self.separators.is_sorted(), "lows ascend");
+        assert!(self.separators.is_sorted(), "separators are sorted");
         self.separator_abbrevs
             .check(self.separators.len(), |number| &self.separators[number]);
         let mut last: Option<&[u8]> = None;
@@ -325,42 +332,46 @@ impl Index {
             for row in &leaf.rows {
                 assert!(
                     arena.main(*row) <= leaf.main_max,
-                    "the leaf knows its newest row"
+                    "`main_max` bounds the revisions in its leaf"
                 );
                 let key = arena.key(*row);
-                assert!(last.is_none_or(|last| last < key), "keys ascend");
+                assert!(
+                    last.is_none_or(|last| last < key),
+                    "keys are sorted and unique"
+                );
                 last = Some(key);
             }
-            // So are those between them.
+            // Keys are sorted, so checking the first and last key of the leaf is enough.
             for row in leaf.rows.first().into_iter().chain(leaf.rows.last()) {
                 assert_eq!(
                     self.leaf_of(arena.key(*row)),
                     number,
-                    "the key is in the leaf where it is looked for"
+                    "a lookup of the key reaches its leaf"
                 );
             }
         }
     }
 
-    /// The leaf where the key is, if it is anywhere.
+    /// Returns the index of the leaf whose key range contains `key`.
     fn leaf_of(&self, key: &[u8]) -> usize {
         let equal = self.separator_abbrevs.search(key);
         equal.start + self.separators[equal].partition_point(|separator| &**separator <= key)
     }
 
-    /// Notes the low of a new leaf, which is not the first.
+    /// Inserts the separator for a new leaf, which must not be the first leaf.
     fn insert_separator(&mut self, leaf: usize, separator: &[u8]) {
         self.separator_abbrevs
             .insert(leaf - 1, separator, |number| &self.separators[number]);
         self.separators.insert(leaf - 1, separator.into());
     }
 
-    /// Makes room in a full leaf; returns the new place for the key.
+    /// Splits a full leaf, and returns the new insertion position for `key`.
     fn split(&mut self, arena: &Arena, position: IndexPosition, key: &[u8]) -> IndexPosition {
         let IndexPosition { leaf, row } = position;
         let at_end = leaf + 1 == self.leaves.len() && row == LEAF_KEYS_MAX;
         if at_end {
-            // Keys that come in order fill their leaves.
+            // When appending, start an empty leaf, so that sequential inserts leave full leaves
+            // behind.
             self.leaves[leaf].shrink();
             self.insert_separator(leaf + 1, key);
             self.leaves.push(Leaf::default());
@@ -378,7 +389,8 @@ impl Index {
         self.live.insert(leaf + 1, count_live(&right));
         self.leaves[leaf] = Leaf::build(arena, left);
         self.leaves.insert(leaf + 1, Leaf::build(arena, right));
-        // A key right between the halves must go below the right one's low, hence to the left.
+        // A key that falls between the halves is below the new separator, so it goes to the left
+        // leaf.
         if row <= middle {
             position
         } else {
@@ -402,14 +414,16 @@ impl Leaf {
         }
     }
 
-    /// The same of rows whose heads tell enough of most keys.
+    /// Builds a leaf for bulk loading. Where possible, derives the abbreviated keys from those in
+    /// `part` instead of reading every record.
     fn from_sorted(arena: &Arena, part: &[SortableRow], prefix_len: usize) -> Self {
         let rows: Vec<_> = part.iter().map(|sortable| sortable.row).collect();
         let [first, .., last] = &rows[..] else {
             return Self::build(arena, rows);
         };
         let prefix = abbreviated_keys::common_prefix(arena.key(*first), arena.key(*last));
-        // A key that is shorter than the prefix of the others has none of it.
+        // The 16-byte abbreviations suffice only if the leaf's prefix is at most 8 bytes longer
+        // than the global prefix. It is shorter if the leaf contains the empty key.
         let skipped = prefix.len().checked_sub(prefix_len).filter(|len| *len <= 8);
         let Some(skipped) = skipped else {
             return Self::build(arena, rows);

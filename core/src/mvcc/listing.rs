@@ -1,14 +1,15 @@
-//! What a range has found, before its values are opened.
+//! Incremental encoding of range responses.
 //!
-//! A row is a counted reference to its record as the store holds it, mostly packed. So the answer to a range of any size
-//! takes little memory, and whoever sends it opens only as much at a time as is taken:
+//! A [`Listing`] holds reference-counted records in their stored, possibly compressed, form. Even a
+//! large response therefore needs little memory, and the sender decompresses rows only as fast as
+//! the client accepts them:
 //!
 //! ```text
 //!   RangeResponse:   header │ 12 length record  12 length record  ..  │ more, count
 //!                    caller │ Listing::write, piece by piece          │ caller
 //! ```
 //!
-//! A record is the encoded message already, and is copied as it is.
+//! Records are already encoded `KeyValue` messages, so they are copied without re-encoding.
 
 use std::vec::IntoIter;
 
@@ -19,18 +20,18 @@ use quorate_proto::mvccpb::KeyValue;
 use super::header;
 use super::stored_record::StoredRecord;
 
-/// The field `kvs` of a `RangeResponse`.
+/// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;
 
-/// What of each row the request wants to see.
+/// The `KeyValue` fields that a range response includes for each row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Projection {
-    /// The whole record.
+    /// All fields.
     #[default]
     Record,
-    /// All but its value.
+    /// All fields except the value.
     WithoutValue,
-    /// What the index alone would know: neither value nor lease.
+    /// All fields except the value and the lease, as in etcd's index-only `keys_only` reads.
     KeyOnly,
 }
 
@@ -44,17 +45,17 @@ impl Projection {
     }
 }
 
-/// The answer to a range whose rows are still to be written.
+/// The result of a range read, whose rows are decompressed and encoded on demand.
 #[derive(Debug, Default)]
 pub struct Listing {
     revision: i64,
-    /// Whether there are more keys than the limit.
+    /// Whether the limit cut off further matching keys.
     pub more: bool,
-    /// Keys in the range.
+    /// The total number of keys in the range, regardless of the limit.
     pub count: i64,
     pub(super) rows: IntoIter<StoredRecord>,
     pub(super) projection: Projection,
-    /// What [`Self::write`] has still to write, once that was measured.
+    /// The encoded size of the unwritten rows. Initialized by [`Self::with_encoded_len`].
     remaining_bytes: usize,
 }
 
@@ -74,27 +75,27 @@ impl Listing {
         }
     }
 
-    /// The header, which holds the revision only.
+    /// Returns the response header, with only the revision set.
     pub fn header(&self) -> pb::ResponseHeader {
         header(self.revision)
     }
 
-    /// Rows that are left.
+    /// Returns the number of rows that have not been written yet.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether no row is left.
+    /// Returns whether all rows have been written.
     pub fn is_empty(&self) -> bool {
         self.rows.len() == 0
     }
 
-    /// The key of the last row.
+    /// Returns the key of the last row, or `None` if no rows are left.
     pub fn last_key(&self) -> Option<&[u8]> {
         self.rows.as_slice().last().map(StoredRecord::key)
     }
 
-    /// Measures its rows, without opening anything: with very many of them that takes a while.
+    /// Computes the encoded size of all rows. This decompresses nothing, but visits every row.
     pub(super) fn with_encoded_len(mut self) -> Self {
         let fields = self.rows.as_slice().iter().map(|row| {
             let len = self.row_len(row);
@@ -104,12 +105,13 @@ impl Listing {
         self
     }
 
-    /// Bytes that [`Self::write`] has still to write.
+    /// Returns the number of bytes that [`Self::write`] has yet to write.
     pub fn encoded_len(&self) -> usize {
         self.remaining_bytes
     }
 
-    /// Appends the next rows, each a field of a `RangeResponse`, until `out` has `bytes` or no row is left.
+    /// Appends rows to `out` as `RangeResponse.kvs` fields, until `out` is at least `bytes` long or
+    /// no rows are left.
     pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) {
         let start = out.len();
         while out.len() < bytes
@@ -117,16 +119,19 @@ impl Listing {
         {
             let len = self.row_len(&row);
             out.push(TAG_KVS);
-            prost::encode_length_delimiter(len, out).expect("a buffer grows");
+            prost::encode_length_delimiter(len, out).expect("writing to a Vec cannot fail");
             match self.projection {
                 Projection::Record => row.append_to(out),
-                projection => projection.apply(row).encode(out).expect("a buffer grows"),
+                projection => projection
+                    .apply(row)
+                    .encode(out)
+                    .expect("writing to a Vec cannot fail"),
             }
         }
         self.remaining_bytes -= out.len() - start;
     }
 
-    /// The message, all of it.
+    /// Decodes all remaining rows into a complete `RangeResponse`.
     pub fn into_response(self) -> pb::RangeResponse {
         let projection = self.projection;
         pb::RangeResponse {

@@ -1,9 +1,9 @@
-//! The multi-version store: every revision of every key that no compaction has removed, in memory.
+//! The in-memory multi-version (MVCC) key-value store.
 //!
-//! It owns keys, values, revisions and compaction; it never touches a file, and it knows leases only as numbers on
-//! keys. One [`Store`] writes, any number of [`View`]s read meanwhile, sharing the data behind one lock that is held
-//! only shortly: by the writer for one transaction, by readers for some hundred keys. A reader fixes its revision
-//! when it begins, and rows above it do not exist for it; that is how a transaction becomes visible all at once.
+//! The store owns keys, values, revisions and compaction. It performs no file I/O, and treats
+//! leases as plain IDs on keys. One [`Store`] writes while any number of [`View`]s read, under a
+//! reader-writer lock that is held for one transaction or a few hundred keys. A reader fixes its
+//! revision when it starts and ignores newer rows, so transactions become visible atomically.
 //!
 //! ```text
 //!   index    key -> newest row               history   every row by revision
@@ -12,12 +12,15 @@
 //!   arena    row -> previous row of the key, main, sub, encoded KeyValue
 //! ```
 //!
-//! A row is the encoded `mvccpb.KeyValue` that etcd would keep, made once: the answers to ranges, the events of
-//! watches, the database image and `HashKV` are views of these bytes. A [`Packer`] makes long ones shorter, whenever its
-//! driver calls it; a reader opens those that it needs, without the lock, and gets the same bytes. Long values that a
-//! member begins with are borrowed from its files until then, and those that do not compress are for good (`loans`).
+//! A *row* is one version of one key. Its *record* is the `mvccpb.KeyValue` that etcd would store,
+//! encoded once and reused for range responses, watch events, checkpoints and `HashKV`.
 //!
-//! Unit tests run with tiny chunks, leaves, segments and slices, so that short tests cross every boundary.
+//! Large values can be stored *out of line*, either compressed or file-backed. A background
+//! [`Compressor`] compresses them, and readers decompress them outside the lock. After a restart,
+//! they are read from the checkpoint or WAL until they are compressed. Incompressible values stay
+//! file-backed (see `offload`).
+//!
+//! Unit tests use tiny chunks, leaves, segments and batches, so that they cross every boundary.
 
 mod abbreviated_keys;
 mod arena;
@@ -68,36 +71,36 @@ pub use streaming::{Canceled, StreamedListing};
 pub(crate) use view::StoredRow;
 pub use view::{Pin, View};
 
-/// One revision of one key, as it stands in the `key` bucket of the database image.
+/// One version of one key, as stored in the `key` bucket of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Main revision.
+    /// The main revision, shared by all changes of one transaction.
     pub main: i64,
-    /// Position within the main revision.
+    /// The sub revision: the position of this change within its transaction.
     pub sub: i64,
     /// Whether the key was deleted by this revision.
     pub tombstone: bool,
-    /// The encoded `mvccpb.KeyValue`; for a tombstone it holds the key alone.
+    /// The encoded `mvccpb.KeyValue`. For a tombstone, only the key is set.
     pub key_value: Bytes,
 }
 
-/// The answer of `HashKV`.
+/// The result of a `HashKV` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
-    /// CRC-32C.
+    /// The CRC-32C of the rows.
     pub hash: u32,
-    /// -1 when never compacted.
+    /// The compact revision that the hash is based on, or -1 if the store was never compacted.
     pub compact_revision: Revision,
     /// The revision that was hashed.
     pub hash_revision: Revision,
 }
 
-/// Whether these are the bytes of a `KeyValue`, as the store reads them.
+/// Returns whether `encoded` is a `KeyValue` that the store can parse.
 pub(crate) fn is_key_value(encoded: &[u8]) -> bool {
     record::parse(encoded).is_some()
 }
 
-/// A header of which only the revision is known here.
+/// Returns a response header with only the revision set.
 fn header(revision: i64) -> pb::ResponseHeader {
     pb::ResponseHeader {
         revision,

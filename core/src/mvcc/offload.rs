@@ -1,7 +1,9 @@
-//! Loans: a long value that does not compress gives up its memory for a place in a file that has the same bytes.
+//! Value offloading: replaces large incompressible values in memory with references to the same
+//! bytes in a checkpoint or WAL segment.
 //!
-//! The store knows no files. It says which values it has and takes a place for each, which it compares first: so a wrong
-//! place costs memory, never an answer. As with packing, the lock is held only to take a chunk and to put it back.
+//! The store performs no file I/O. A [`ValueLocator`] proposes file contents for each value, and
+//! the store compares the bytes before it uses them, so a wrong location costs memory but never
+//! corrupts a read. The lock is held only to take a chunk and to swap in its replacement.
 
 use std::sync::Arc;
 
@@ -16,44 +18,47 @@ use super::state::Shared;
 use super::stored_record::StoredRecord;
 use crate::types::Index;
 
-/// Who knows where values lie.
+/// Finds stored values in memory-mapped checkpoints and WAL segments.
 pub(crate) trait ValueLocator {
-    /// These entries of the log have put the values that are asked for next.
+    /// Announces that the next lookups are for values written by the Raft entries `first..=last`.
     fn select_entries(&mut self, first: Index, last: Index);
 
-    /// Whether a value that is lent from this file should move.
+    /// Returns whether values that are backed by `source` should move to a newer file.
     fn is_outdated(&self, source: &Arc<BackingFile>) -> bool;
 
-    /// The record of this revision.
+    /// Looks up the record with this (main, sub) revision in the checkpoint.
     fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)>;
 
-    /// Bytes that are likely to be these.
+    /// Searches the selected WAL entries for `value`. The caller must verify the returned bytes.
     fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)>;
 }
 
-/// The loans of a store; see [`super::View::loans`].
+/// A handle for offloading a store's values to files; see [`super::View::offload_handle`].
 #[derive(Debug)]
 pub(crate) struct OffloadHandle {
     pub(super) shared: Arc<Shared>,
-    /// Shorter values stay in memory.
+    /// The minimum size of a value to offload. Smaller values stay in memory.
     pub(crate) value_bytes_min: usize,
 }
 
 impl OffloadHandle {
-    /// Bytes in memory that no place was looked for yet.
+    /// Returns the size in bytes of the incompressible values that are queued for offloading.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.shared.read().arena.offload_queue_bytes()
     }
 
-    /// Finds places for the oldest of them, if no entry after `until` has put them; whether there were such.
+    /// Offloads the oldest queued chunk, unless it has rows from Raft entries after `until`.
+    /// Returns whether it processed a chunk.
     pub(crate) fn offload_next(&self, until: Index, locator: &mut impl ValueLocator) -> bool {
         let next = self.shared.write_background().arena.next_to_offload(until);
         next.inspect(|chunk| self.offload_chunk(chunk, locator))
             .is_some()
     }
 
-    /// One step of a walk over all other values up to this entry, which begins at 0: those get a place that have none, or an
-    /// outdated one. Returns where to go on.
+    /// Runs one step of a scan over the incompressible chunks with rows up to entry `until`.
+    /// Offloads values that are still in memory, and moves those in outdated files.
+    ///
+    /// Start with `from` 0. Returns the next value for `from`, or `None` at the end.
     pub(crate) fn rescan_step(
         &self,
         from: usize,
@@ -82,7 +87,7 @@ impl OffloadHandle {
         }
     }
 
-    /// The records of a chunk; `None` if no value has got a place.
+    /// Rebuilds a chunk's records with file-backed values. Returns `None` if no record changed.
     fn rewrite_chunk(
         &self,
         chunk: &IncompressibleChunk,
@@ -114,7 +119,8 @@ impl OffloadHandle {
         has_changed.then(|| rewritten.shrunk())
     }
 
-    /// A record in memory with its value in a file.
+    /// Returns a file-backed copy of an in-memory record, if its value is large and found in a
+    /// file.
     fn offload_record(
         &self,
         plain: &[u8],
@@ -128,7 +134,7 @@ impl OffloadHandle {
         if value.len() < self.value_bytes_min {
             return None;
         }
-        // An image outlasts the log before it.
+        // Prefer the checkpoint, because the WAL segments that it covers are deleted sooner.
         if let Some((found, source)) = locator.find_record(revision).filter(|it| it.0 == plain) {
             return StoredRecord::file_backed(&found, source);
         }
@@ -137,7 +143,8 @@ impl OffloadHandle {
     }
 }
 
-/// A lent record with its value in a newer file.
+/// Returns a copy of an offloaded record that refers to the current checkpoint, or `None` if the
+/// record need not or cannot move.
 fn relocate_record(
     current: &[u8],
     base: &Base,
@@ -151,7 +158,8 @@ fn relocate_record(
         return None;
     }
     let (found, source) = locator.find_record(revision)?;
-    // Everything around the value is compared, too, and the checksum that it had when it was put.
+    // Besides the value, compare the other fields and the checksum from when the record was
+    // written.
     let is_same = record::parse(&found).is_some_and(|fields| found[fields.value] == *value);
     let stored = is_same.then(|| StoredRecord::file_backed(&found, source))??;
     (stored.bytes == current).then_some(stored)

@@ -1,23 +1,24 @@
-//! Readers that must not be kept from giving the lock back.
+//! Priority boost for threads that hold the store's lock, to prevent priority inversion.
 //!
-//! A thread that is to let all others go first may lose the processor while it has the store's lock. Whoever writes would
-//! then wait for all those others, too. So a driver whose threads have priorities can lift them meanwhile.
+//! A low-priority thread that is preempted while it holds the lock would block the writer. A driver
+//! that uses thread priorities can install hooks that raise the priority for that time.
 
 use std::ops::{Deref, DerefMut};
 
-/// Called by each thread but the mutator's, before it waits for the lock and after it has given it back.
+/// Hooks that raise a thread's priority while it holds the store's lock. Acquiring the write lock
+/// for a transaction or a compaction step does not call them.
 #[derive(Clone, Copy, Debug)]
 pub struct PriorityBoost {
-    /// The thread will have the lock.
+    /// Raises the current thread's priority. Called before the lock is acquired.
     pub begin: fn(),
-    /// It has it no more.
+    /// Restores the current thread's priority. Called after the lock is released.
     pub end: fn(),
 }
 
-/// The lock, as a hurrying thread has it.
+/// A lock guard that keeps the thread's priority raised until it is dropped.
 #[derive(Debug)]
 pub(super) struct BoostedGuard<G> {
-    // Fields go in their order: first the lock, then the hurry.
+    // Fields drop in declaration order, so the lock is released before the priority is restored.
     guard: G,
     _end: BoostReset,
 }
@@ -84,7 +85,7 @@ mod tests {
             begin: || record_event("begin"),
             end: || record_event("end"),
         };
-        let held = BoostedGuard::acquire(Some(&boost), || LOCK.read().expect("nobody panics"));
+        let held = BoostedGuard::acquire(Some(&boost), || LOCK.read().unwrap());
         record_event("held");
         drop(held);
         let events = EVENTS.take();

@@ -1,7 +1,8 @@
-//! Reading ranges: etcd's options in etcd's order.
+//! Range reads, with etcd's options applied in etcd's order.
 //!
-//! Pick the revision, collect the keys in byte order, filter, sort, cut, blank the values. Only collecting holds the
-//! lock, and only in slices; between them writes go on, which a reader at its revision does not see.
+//! A read selects the revision, collects the keys in byte order, filters, sorts, applies the limit,
+//! and strips values for `keys_only`. Only collecting holds the lock, in short batches. Writes
+//! between batches have higher revisions, so the read does not see them.
 
 use std::cmp::Ordering;
 
@@ -16,22 +17,22 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
 use crate::error::RequestError;
 
-/// A walk over the keys of a range at one revision, over several holds of the lock.
+/// A cursor over the keys of a range at a fixed revision. The lock can be released between batches.
 #[derive(Debug)]
 pub(super) struct Scan<'a> {
     shared: &'a Shared,
     keys: KeyRange<'a>,
     revision: i64,
-    /// The key to go on after.
+    /// The last key visited; the next batch starts after it.
     resume: Option<Bytes>,
     started: bool,
     pinned: bool,
-    /// Room for the rows of a slice.
+    /// A reusable buffer for the rows of one batch.
     rows: Vec<Location>,
 }
 
 impl<'a> Scan<'a> {
-    /// A walk that has not begun.
+    /// Creates a cursor at the start of `keys`.
     pub(super) fn new(shared: &'a Shared, keys: KeyRange<'a>, revision: i64) -> Self {
         Self {
             shared,
@@ -44,7 +45,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Adds the records of the next slice, until there are `max` of them.
+    /// Appends the records of the next batch to `records`, up to a total of `max`.
     pub(super) fn collect(
         &mut self,
         state: &State,
@@ -63,7 +64,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Adds the number of keys of the next slice.
+    /// Adds the number of keys in the next batch to `count`.
     pub(super) fn count(&mut self, state: &State, count: &mut u64) -> Result<(), RequestError> {
         self.check(state)?;
         self.resume = state.count(self.keys, self.resume.as_ref(), self.revision, count);
@@ -71,7 +72,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Whether nothing is left.
+    /// Returns whether the scan has finished.
     pub(super) fn is_done(&self) -> bool {
         self.started && self.resume.is_none()
     }
@@ -87,7 +88,8 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Fails only if the whole store was replaced: everything else the pin prevents.
+    /// Fails if rows at the scan's revision may have been removed. The pin blocks compaction, so
+    /// this happens only if a snapshot replaced the store.
     fn check(&self, state: &State) -> Result<(), RequestError> {
         if self.revision < state.floor {
             return Err(RequestError::Compacted);
@@ -95,7 +97,8 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Called under the lock. The next part of the range must find what is there now.
+    /// Pins the revision if more batches follow, so that compaction cannot remove their rows. Must
+    /// be called under the lock.
     fn pin_if_unfinished(&mut self) {
         self.started = true;
         if self.resume.is_some() && !self.pinned {
@@ -113,14 +116,14 @@ impl Drop for Scan<'_> {
     }
 }
 
-/// Whether the number of keys in the range is wanted.
+/// Whether a range read must count all keys in the range, including those beyond the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TotalCount {
     Exact,
     Optional,
 }
 
-/// Answers a range. `current` is the revision that counts as the current one, by default the store's.
+/// Executes a range request. `current` overrides the store's current revision, for transactions.
 pub(super) fn range(
     shared: &Shared,
     current: Option<i64>,
@@ -130,7 +133,8 @@ pub(super) fn range(
     list(shared, current, request, total).map(Listing::into_response)
 }
 
-/// The same without opening values, unless they decide.
+/// Executes a range request like [`range`], but returns the rows undecoded. Values are decompressed
+/// only to sort by value.
 pub(super) fn list(
     shared: &Shared,
     current: Option<i64>,
@@ -149,7 +153,8 @@ pub(super) fn list(
     };
     let mut listing = Listing::new(current, projection);
     if request.range_end.is_empty() && !request.count_only && is_in_order(request) {
-        // A get: one search, where counting and walking would make one each.
+        // Fast path for a single key: one index lookup instead of separate ones to count and to
+        // scan.
         let found = state.find(&request.key, revision);
         listing.count = i64::from(found.is_some());
         return Ok(listing.with_rows(Vec::from_iter(found)));
@@ -184,7 +189,8 @@ pub(super) fn list(
     Ok(listing.with_rows(records))
 }
 
-/// How many keys to collect: one more than the limit, if nothing needs to see the others.
+/// Returns the number of keys to collect: the limit plus one, to determine `more`, or all keys if
+/// the request filters or sorts.
 fn fetch_max(request: &pb::RangeRequest) -> usize {
     if request.limit <= 0 || !is_in_order(request) {
         return usize::MAX;
@@ -194,18 +200,20 @@ fn fetch_max(request: &pb::RangeRequest) -> usize {
         .saturating_add(1)
 }
 
-/// Whether the answer has the keys of the range as they are stored, from the first one on.
+/// Returns whether the response lists the range's keys in ascending order, without filters.
 pub fn is_in_order(request: &pb::RangeRequest) -> bool {
     is_default_order(request) && !has_filters(request)
 }
 
-/// Whether the keys come in the right order by themselves. With another target, order `NONE` means upwards: etcd cuts
-/// such an answer before it sorts it, so that its first keys are missing.
+/// Returns whether the request asks for ascending key order, which needs no sorting.
+///
+/// With any other sort target, order `NONE` means ascending. etcd applies the limit before it sorts
+/// such a response, and so can miss the first keys; Quorate sorts first.
 pub(crate) fn is_default_order(request: &pb::RangeRequest) -> bool {
     request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
 }
 
-/// Whether any bound on revisions is set.
+/// Returns whether the request filters by create or mod revision.
 pub(crate) fn has_filters(request: &pb::RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
@@ -226,15 +234,15 @@ fn count_by_scanning(
     Ok(count)
 }
 
-/// A row that may be in the answer, with what filters and orders look at: many rows may leave few, whose values alone are
-/// opened.
+/// A row with the decoded fields that filtering and sorting need. The value stays compressed unless
+/// it is the sort target, because most rows may be discarded.
 #[derive(Debug)]
 struct Candidate {
     kv: KeyValue,
     record: StoredRecord,
 }
 
-/// The rows that pass the filters, in the wanted order.
+/// Returns the records that pass the request's filters, in the requested order.
 fn filter_and_sort(records: Vec<StoredRecord>, request: &pb::RangeRequest) -> Vec<StoredRecord> {
     let decode = if request.sort_target() == SortTarget::Value {
         StoredRecord::decode
@@ -296,7 +304,7 @@ fn sort(candidates: &mut [Candidate], request: &pb::RangeRequest) {
     }
 }
 
-/// Whether there were more than the limit, which are gone now.
+/// Truncates `rows` to the request's limit, and returns whether any were dropped.
 fn apply_limit(rows: &mut Vec<StoredRecord>, request: &pb::RangeRequest) -> bool {
     let limit = usize::try_from(request.limit).unwrap_or(0);
     let exceeds_limit = limit > 0 && rows.len() > limit;

@@ -1,11 +1,13 @@
-//! The encoded `mvccpb.KeyValue`: written once, canonically, and from then on only sliced.
+//! Canonical encoding and zero-copy parsing of records (`mvccpb.KeyValue` messages).
 //!
-//! `HashKV` covers these bytes, so a row keeps the encoding that it was made with for its whole life. Nothing here
-//! allocates but [`decode`], whose key and value are views into the record.
+//! `HashKV` covers the encoded bytes, so a record is never re-encoded. [`decode`] returns the key
+//! and value as slices of the record.
 //!
 //! ```text
-//! 0a key  10 create_revision  18 mod_revision  20 version  2a value  30 lease       zeros and empties left out
+//! 0a key  10 create_revision  18 mod_revision  20 version  2a value  30 lease
 //! ```
+//!
+//! As usual in protobuf, fields that are zero or empty are omitted.
 
 use std::ops::Range;
 
@@ -19,7 +21,7 @@ const TAG_VERSION: u8 = 0x20;
 const TAG_VALUE: u8 = 0x2a;
 const TAG_LEASE: u8 = 0x30;
 
-/// Where everything stands in a record.
+/// The parsed fields of a record. The key and value are byte ranges within the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fields {
     pub(super) key: Range<usize>,
@@ -30,14 +32,14 @@ pub(super) struct Fields {
     pub(super) lease: i64,
 }
 
-/// Appends the record of a put.
+/// Appends the encoded `KeyValue` for a put to `out`.
 pub(super) fn encode(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, value: &[u8]) {
     encode_head(out, key, metadata, value.len());
     out.extend_from_slice(value);
     encode_tail(out, metadata);
 }
 
-/// Appends all of it that stands before the bytes of its value.
+/// Appends the part of a record before the value's bytes, including the value's tag and length.
 pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, value_len: usize) {
     put_bytes(out, TAG_KEY, key);
     put_number(out, TAG_CREATE, metadata.create);
@@ -49,22 +51,23 @@ pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, valu
     }
 }
 
-/// Appends what stands after them.
+/// Appends the part of a record after the value, which is the lease.
 pub(super) fn encode_tail(out: &mut Vec<u8>, metadata: &Fields) {
     put_number(out, TAG_LEASE, metadata.lease);
 }
 
-/// Appends the record of a deletion, which holds the key alone.
+/// Appends the record for a deletion, which contains only the key.
 pub(super) fn encode_tombstone(out: &mut Vec<u8>, key: &[u8]) {
     put_bytes(out, TAG_KEY, key);
 }
 
-/// No record with this key and value is longer.
+/// Returns an upper bound on the encoded length of a record with this key and value.
 pub(super) fn len_max(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + 2 * 11 + 4 * 11
 }
 
-/// The key of a record; empty for the empty record that a revision bump leaves behind.
+/// Returns the key of a record. The key is empty in the placeholder row that a revision bump
+/// writes.
 pub(super) fn key(encoded: &[u8]) -> &[u8] {
     if encoded.first() != Some(&TAG_KEY) {
         return &[];
@@ -74,7 +77,7 @@ pub(super) fn key(encoded: &[u8]) -> &[u8] {
     encoded.get(at..at + len).unwrap_or(&[])
 }
 
-/// Finds the fields; `None` if this is not an encoded `KeyValue` whose key comes first.
+/// Parses a record. Returns `None` unless it is a valid `KeyValue` in which the key comes first.
 pub(super) fn parse(encoded: &[u8]) -> Option<Fields> {
     let mut fields = Fields::default();
     let mut at = 0;
@@ -86,7 +89,8 @@ pub(super) fn parse(encoded: &[u8]) -> Option<Fields> {
     Some(fields)
 }
 
-/// The fields before the value, where that begins, and its length; `None` if there is no value.
+/// Parses the fields before the value, and returns them with the value's offset and length. Returns
+/// `None` if the record has no value.
 pub(super) fn parse_head(encoded: &[u8]) -> Option<(Fields, usize, usize)> {
     let mut fields = Fields::default();
     let mut at = 0;
@@ -98,7 +102,7 @@ pub(super) fn parse_head(encoded: &[u8]) -> Option<(Fields, usize, usize)> {
     None
 }
 
-/// Adds the fields that come after the value.
+/// Parses the fields that follow the value into `fields`.
 pub(super) fn parse_tail(tail: &[u8], fields: &mut Fields) -> Option<()> {
     let mut at = 0;
     while at < tail.len() {
@@ -107,7 +111,8 @@ pub(super) fn parse_tail(tail: &[u8], fields: &mut Fields) -> Option<()> {
     Some(())
 }
 
-/// Reads the next field. Of a value only the length, which is returned.
+/// Parses the field at offset `at` into `fields`. For the value field, consumes and returns only
+/// its length. The outer `None` means malformed input.
 fn parse_field(encoded: &[u8], at: &mut usize, fields: &mut Fields) -> Option<Option<usize>> {
     let first = *at == 0;
     let tag = encoded[*at];
@@ -127,12 +132,12 @@ fn parse_field(encoded: &[u8], at: &mut usize, fields: &mut Fields) -> Option<Op
     Some(None)
 }
 
-/// The fields of a record of the store, all of which have been parsed when they came in.
+/// Parses a record from the store, which was validated when it was inserted.
 pub(super) fn fields(encoded: &[u8]) -> Fields {
-    parse(encoded).expect("a record of the store is a KeyValue")
+    parse(encoded).expect("a stored record is a valid KeyValue")
 }
 
-/// The message, its key and value being views of the record.
+/// Decodes a record without copying its key or value.
 pub(super) fn decode(encoded: Bytes) -> KeyValue {
     let fields = fields(&encoded);
     let kv = metadata(&encoded, &fields);
@@ -146,7 +151,7 @@ pub(super) fn decode(encoded: Bytes) -> KeyValue {
     }
 }
 
-/// The message without value and lease.
+/// Builds a `KeyValue` with the key, revisions and version, but no value or lease.
 pub(super) fn metadata(encoded: &Bytes, fields: &Fields) -> KeyValue {
     KeyValue {
         key: encoded.slice(fields.key.clone()),

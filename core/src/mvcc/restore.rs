@@ -1,5 +1,7 @@
-//! The store from the rows of a database image: rows are appended as they come, then sorted once by key. Long values
-//! stay in the image until they are packed.
+//! Bulk-loads a store from the rows of a checkpoint.
+//!
+//! Rows are appended in revision order and then sorted once by key to build the index. Large values
+//! stay file-backed until they are compressed.
 
 use std::sync::Arc;
 
@@ -18,42 +20,43 @@ use super::stored_record::StoredRecord;
 use crate::museum::{self, Bug};
 use crate::types::{LeaseId, Revision};
 
-/// Rows are sorted by so many heads at most, one after the other. What keys share beyond that is compared.
+/// The maximum number of radix sort passes, each over 16 key bytes. Remaining ties are resolved by
+/// comparing full keys.
 const RADIX_PASSES_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
-/// So few rows stay in the processor's cache while they are compared.
+/// Groups of up to this many rows are sorted by comparing full keys, as they fit in the CPU cache.
 const COMPARED_ROWS_MAX: usize = if cfg!(test) { 2 } else { 16 };
 
-/// Why rows are no store.
+/// An error in restoring a store from a checkpoint's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError<E> {
     /// The rows could not be read.
     #[error(transparent)]
     Source(E),
-    /// The row's value is no encoded `KeyValue`.
+    /// A row's value is not a valid `KeyValue` message.
     #[error("revision {main}/{sub} in the key bucket is not a valid KeyValue message")]
     Damaged {
-        /// Its main revision.
+        /// The row's main revision.
         main: i64,
-        /// Its sub revision.
+        /// The row's sub revision.
         sub: i64,
     },
-    /// The row does not come after the one before it.
+    /// A row's revision is not greater than that of the previous row.
     #[error("revision {main}/{sub} in the key bucket is out of order")]
     Disordered {
-        /// Its main revision.
+        /// The row's main revision.
         main: i64,
-        /// Its sub revision.
+        /// The row's sub revision.
         sub: i64,
     },
 }
 
-/// A store, and its keys that have a lease.
+/// A restored store, and the (lease, key) pairs of its live keys that have a lease.
 type Restored = (Store, Vec<(LeaseId, Bytes)>);
 
 impl Store {
-    /// A store with these rows, and the keys that have a lease. A compaction that was asked for but not finished is
-    /// taken up again.
+    /// Builds a store from `rows` in revision order, and returns it with the keys that have a
+    /// lease. Resumes a compaction that was `scheduled` but not `finished`.
     pub fn restore<E>(
         rows: impl Iterator<Item = Result<Row, E>>,
         scheduled: Option<Revision>,
@@ -67,7 +70,7 @@ impl Store {
         )
     }
 
-    /// The same of rows that lie in this file.
+    /// Like [`Self::restore`], for rows that are slices of the mapped file `source`.
     pub(crate) fn restore_from<E>(
         source: &Arc<BackingFile>,
         rows: impl Iterator<Item = Result<Row, E>>,
@@ -122,14 +125,15 @@ impl Store {
         state.scheduled = number(scheduled);
         state.compacted = number(finished).unwrap_or(-1);
         state.floor = state.compacted;
-        // A newest row that was a tombstone may be compacted away: the revision must not fall behind that.
+        // Compaction may have removed the newest row if it was a tombstone, so the compact
+        // revisions are also lower bounds on the current revision.
         let known = [
             1,
             last.0,
             number(finished).unwrap_or(0),
             number(scheduled).unwrap_or(0),
         ];
-        state.revision = known.into_iter().max().expect("not empty");
+        state.revision = known.into_iter().max().expect("the array is not empty");
         if state.revision > last.0.max(1) && museum::strikes(Bug::RevisionFromRows) {
             state.revision = last.0.max(1);
         }
@@ -142,7 +146,7 @@ impl Store {
     }
 }
 
-/// Adds a row, whose value is borrowed if there is a source.
+/// Appends a row to the arena. If `source` is given, the value stays in that file.
 fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Location {
     let new = NewRow {
         previous: Location::NONE,
@@ -155,7 +159,7 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Lo
         return arena.append_stored(Lane::New, new, record);
     }
     if encoded.len() >= LARGE_RECORD_BYTES {
-        // A copy: the view would keep all of the image for ever.
+        // Copy the record, because a slice would keep the whole checkpoint mapped forever.
         let (bytes, base) = (Bytes::copy_from_slice(encoded), None);
         return arena.append_stored(Lane::New, new, StoredRecord { bytes, base });
     }
@@ -164,19 +168,19 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Lo
     })
 }
 
-/// Rows as they come. Their heads are made while their records are at hand.
+/// Collects rows for sorting by key. Each key is abbreviated while its record is in the CPU cache.
 #[derive(Default)]
 struct UnsortedRows {
     rows: Vec<SortableRow>,
-    /// What all keys begin with; none before the first.
+    /// The common prefix of all keys so far, or `None` before the first key.
     prefix: Option<Vec<u8>>,
-    /// So many of the first rows have heads after a longer prefix.
+    /// The number of leading rows that were abbreviated before `prefix` last shrank.
     outdated: usize,
 }
 
 impl UnsortedRows {
     fn push(&mut self, key: &[u8], main: i64, row: Location) {
-        // The empty key of a revision bump does not count.
+        // Ignore the empty key that a revision bump writes, which would erase the common prefix.
         if !key.is_empty() {
             let prefix = self.prefix.get_or_insert_with(|| key.to_vec());
             if !key.starts_with(prefix) {
@@ -192,7 +196,8 @@ impl UnsortedRows {
         self.prefix.as_ref().map_or(0, Vec::len)
     }
 
-    /// All rows, with heads after the same number of bytes, which is told.
+    /// Recomputes outdated abbreviations, and returns the rows and the length of their common
+    /// prefix.
     fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
         for sortable in &mut self.rows[..self.outdated] {
@@ -207,14 +212,14 @@ impl UnsortedRows {
     }
 }
 
-/// Chains the rows of each key; returns the newest row of each, in key order.
+/// Links each row to the previous version of its key. Returns each key's newest row, in key order.
 fn link_versions(
     arena: &mut Arena,
     mut rows: Vec<SortableRow>,
     prefix_len: usize,
 ) -> Vec<SortableRow> {
     sort(arena, &mut rows, prefix_len, RADIX_PASSES_MAX);
-    // Each is the newest of its key if the next one has another.
+    // The rows of a key are adjacent and in revision order, so link them and keep only the last.
     rows.dedup_by(|next, last| {
         let is_same = next.abbrev == last.abbrev && arena.key(next.row) == arena.key(last.row);
         if is_same {
@@ -226,10 +231,11 @@ fn link_versions(
     rows
 }
 
-/// Sorts by key rows whose heads begin at `offset`, and keeps those of one key in the order of their revisions.
+/// Sorts rows by key with a stable MSD radix sort, so that each key's rows stay in revision order.
+/// The abbreviated keys start at byte `offset`.
 ///
-/// Keys of Kubernetes share much more than one head. To compare them is to look at two records, which lie anywhere; to take
-/// the next head of each is one look a row.
+/// Kubernetes keys share prefixes much longer than one 16-byte abbreviation. Comparing full keys
+/// costs two cache misses per comparison, while another radix pass costs one per row.
 fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usize) {
     rows.sort_by_key(|sortable| sortable.abbrev);
     let key = |sortable: &SortableRow| arena.key(sortable.row);
@@ -250,7 +256,7 @@ fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usi
     }
 }
 
-/// The keys whose newest row is one of those with a lease.
+/// Returns the lease and key of each row in `leased` that is the newest row of its key.
 fn leased_keys(
     arena: &Arena,
     newest: &[SortableRow],
@@ -278,7 +284,8 @@ mod tests {
 
     use super::*;
 
-    /// Keys of a few parts that are about as long as a head; zeros are also what pads one.
+    /// Generates keys from runs of about 16 bytes, the length of an abbreviated key. The runs
+    /// include zeros, which are also used as padding.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         let part = (0..2_u8, prop_oneof![Just(16), Just(1), 14..18_usize]);
         vec(part.prop_map(|(byte, len)| vec![byte; len]), 1..6).prop_map(|parts| parts.concat())
@@ -293,10 +300,10 @@ mod tests {
             for put in &puts {
                 store.begin().put(put.get::<Vec<u8>>(&keys), b"value", LeaseId(0));
             }
-            let rows = store.view().pin().history((0, 0), usize::MAX).expect("not replaced");
+            let rows = store.view().pin().history((0, 0), usize::MAX).unwrap();
             prop_assert_eq!(rows.len(), puts.len());
             let rows = rows.into_iter().map(Ok::<_, Infallible>);
-            let (restored, _) = Store::restore(rows, None, None).expect("the rows of a store");
+            let (restored, _) = Store::restore(rows, None, None).unwrap();
             restored.check();
             for revision in (1..=store.revision().0).rev().step_by(7) {
                 let all = pb::RangeRequest {

@@ -1,7 +1,8 @@
-//! What readers and the mutator share: rows, index, history and the revisions that say what of them counts.
+//! The store's data, and the reader-writer lock under which readers share it with the writer.
 //!
-//! Every method here runs under the lock and is short: walking a range takes at most [`SLICE_KEYS`] steps a call and
-//! says where to go on. Rows of a transaction that has not ended lie above `revision`, where no reader looks.
+//! Every method of [`State`] runs under the lock and is short: a range scan takes about
+//! [`SCAN_STEPS_MAX`] steps per call and returns a key to resume from. Rows of an unfinished
+//! transaction have a revision above `State::revision`, so readers ignore them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -19,13 +20,13 @@ use super::stored_record::StoredRecord;
 use super::streaming::Registry;
 use crate::error::RequestError;
 
-/// Steps along keys or older rows that are made under one hold of the lock.
+/// The number of keys and older versions after which a scan releases the lock.
 pub(super) const SCAN_STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// What a row takes in the image besides its record: key, and the element in a page's table.
+/// The per-row overhead in a checkpoint: the 17-byte bbolt key and the 16-byte leaf element.
 const CHECKPOINT_ROW_BYTES: u64 = 17 + 16;
 
-/// The keys that a request names.
+/// The range of keys that a request's `key` and `range_end` select.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyRange<'a> {
     pub(super) from: &'a [u8],
@@ -34,16 +35,17 @@ pub(crate) struct KeyRange<'a> {
 
 #[derive(Clone, Copy, Debug)]
 enum End<'a> {
-    /// The one key.
+    /// The range contains only the start key.
     Single,
-    /// Exclusive.
+    /// The range ends before this key.
     Before(&'a [u8]),
-    /// Every key from the first on.
+    /// The range has no upper bound.
     Unbounded,
 }
 
 impl<'a> KeyRange<'a> {
-    /// Reads a pair of fields as etcd does.
+    /// Interprets `range_end` as etcd does: empty means a single key, and `\0` means no upper
+    /// bound.
     pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
         let end = match range_end {
             [] => End::Single,
@@ -54,24 +56,26 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// The store's data behind one lock.
+/// The store's state and its locks, shared by the writer and all readers.
 #[derive(Debug)]
 pub(super) struct Shared {
     state: RwLock<State>,
-    /// Held by the mutator while it waits for `state`, and closed to readers meanwhile. A long read takes that lock again
-    /// as soon as it has let go of it, and whoever has to be woken first would come too late for a tenth of a second.
+    /// Prevents writer starvation: the writer holds this lock while it waits for `state`, which
+    /// blocks new readers. Otherwise a long scan reacquires `state` before the writer wakes up, and
+    /// can starve it for 100 ms.
     turnstile: RwLock<()>,
-    /// Whether it is closed, so that nobody else has to look at it.
+    /// Whether the writer is waiting for `state`. Readers skip `turnstile` when this is false.
     is_writer_waiting: AtomicBool,
-    /// What a thread does while it has the lock that the mutator may come to wait for.
+    /// Hooks that raise the priority of readers and background threads while they hold `state`.
     pub(super) priority_boost: OnceLock<PriorityBoost>,
-    /// Revisions that are read for longer than one hold of the lock, each with its number of readers.
+    /// The number of pins at each revision. A reader pins its revision to keep compaction from
+    /// removing rows while it does not hold the lock.
     pins: RwLock<BTreeMap<i64, usize>>,
     /// Responses in progress that the relocator has not seen yet.
     pub(super) streams: Registry,
-    /// `State::revision`, for readers that need nothing else.
+    /// A copy of `State::revision` that can be read without the lock.
     revision: AtomicI64,
-    /// `State::compacted`, likewise.
+    /// A copy of `State::compacted` that can be read without the lock.
     compacted: AtomicI64,
 }
 
@@ -95,31 +99,33 @@ impl Shared {
             drop(self.turnstile.read());
         }
         BoostedGuard::acquire(self.priority_boost.get(), || {
-            self.state.read().expect("the mutator has not panicked")
+            self.state.read().expect("no writer has panicked")
         })
     }
 
-    /// For the mutator: it waits for those who read now, and for no others.
+    /// Acquires the write lock for the store's writer. Waits only for current readers; new readers
+    /// are blocked.
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, State> {
         match self.state.try_write() {
             Err(TryLockError::WouldBlock) => {}
-            state => return state.expect("the mutator has not panicked"),
+            state => return state.expect("no writer has panicked"),
         }
         let _turnstile = self.turnstile.write();
         self.is_writer_waiting.store(true, Ordering::Relaxed);
         let state = self.state.write();
         self.is_writer_waiting.store(false, Ordering::Relaxed);
-        state.expect("the mutator has not panicked")
+        state.expect("no writer has panicked")
     }
 
-    /// For work that can wait for any number of readers.
+    /// Acquires the write lock for background work, without taking priority over new readers.
     pub(super) fn write_background(&self) -> BoostedGuard<RwLockWriteGuard<'_, State>> {
         BoostedGuard::acquire(self.priority_boost.get(), || {
-            self.state.write().expect("the mutator has not panicked")
+            self.state.write().expect("no writer has panicked")
         })
     }
 
-    /// Makes the revisions of the state known to readers that do not take the lock. Called under the write lock.
+    /// Publishes the current and compact revisions to lock-free readers. Call it under the write
+    /// lock.
     pub(super) fn publish(&self, state: &State) {
         self.compacted.store(state.compacted, Ordering::Release);
         self.revision.store(state.revision, Ordering::Release);
@@ -133,69 +139,70 @@ impl Shared {
         self.compacted.load(Ordering::Acquire)
     }
 
-    /// Keeps all that a reader at this revision sees from being removed. Called under the read lock, so that no
-    /// removal is under way.
+    /// Prevents compaction from removing the rows that are visible at `revision`. Call it under the
+    /// read lock, so that no compaction step is running.
     pub(super) fn pin(&self, revision: i64) {
         *self
             .pins
             .write()
-            .expect("pins are counted without panics")
+            .expect("the pins lock is never poisoned")
             .entry(revision)
             .or_default() += 1;
     }
 
     pub(super) fn unpin(&self, revision: i64) {
-        let mut pins = self.pins.write().expect("pins are counted without panics");
-        let count = pins.get_mut(&revision).expect("who unpins has pinned");
+        let mut pins = self.pins.write().expect("the pins lock is never poisoned");
+        let count = pins.get_mut(&revision).expect("the revision was pinned");
         *count -= 1;
         if *count == 0 {
             pins.remove(&revision);
         }
     }
 
-    /// The lowest pinned revision. Called under the write lock.
+    /// Returns the lowest pinned revision. Call it under the write lock.
     pub(super) fn lowest_pin(&self) -> Option<i64> {
         self.pins
             .read()
-            .expect("pins are counted without panics")
+            .expect("the pins lock is never poisoned")
             .first_key_value()
             .map(|(revision, _)| *revision)
     }
 }
 
-/// A hash that a compaction has made.
+/// The `HashKV` result that was computed during a compaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompactionHash {
     pub(super) hash: HashKv,
-    /// Whether it can be compared: where no key was left, a member that has compacted has another hash than one that has
-    /// not, as in etcd.
+    /// Whether members can compare this hash. If no live key remained, the hash depends on whether
+    /// the member has compacted yet, as in etcd.
     pub(super) is_comparable: bool,
 }
 
-/// The store's data.
+/// The store's rows, indexes and revisions.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) arena: Arena,
     pub(super) index: Index,
     pub(super) history: History,
-    /// The current revision: that of the last transaction that has ended.
+    /// The current revision, which is that of the last committed transaction.
     pub(super) revision: i64,
-    /// The main revision of the newest row; above `revision` while a transaction goes on, below it if the newest
-    /// row was compacted.
+    /// The main revision of the newest row. It is above `revision` during a transaction, and can be
+    /// below it if the newest row was compacted.
     pub(super) newest: i64,
-    /// Reads below this are refused; -1 when never compacted.
+    /// The compact revision, below which reads fail, or -1 if the store was never compacted.
     pub(super) compacted: i64,
-    /// Reads below this may miss rows, since their removal has begun.
+    /// The revision of the last compaction that has started to remove rows. Reads below it may miss
+    /// rows.
     pub(super) floor: i64,
-    /// The last compaction asked for.
+    /// The revision of the last requested compaction.
     pub(super) scheduled: Option<i64>,
-    /// The last compaction whose rows are gone.
+    /// The revision of the last compaction that has removed all of its rows.
     pub(super) finished: Option<i64>,
-    /// Hashes made by the latest compactions, in the order of their revision.
+    /// The hashes of the most recent compactions, oldest first.
     pub(super) hashes: VecDeque<CompactionHash>,
-    /// Bytes that the rows take in the image.
+    /// The total size of all rows in a checkpoint, in bytes.
     pub(super) checkpoint_bytes: u64,
-    /// Counts the times that the whole store was replaced.
+    /// The number of times that a snapshot has replaced the store's contents.
     pub(super) epoch: u64,
 }
 
@@ -217,7 +224,8 @@ impl State {
         }
     }
 
-    /// The revision to read at when a request asks for one, 0 or less being the current one.
+    /// Returns the revision at which to serve a read; `requested <= 0` means `current`. Fails if
+    /// the revision is compacted or in the future.
     pub(super) fn resolve_revision(
         &self,
         requested: i64,
@@ -234,7 +242,8 @@ impl State {
         }
     }
 
-    /// The row of the key that counts at a revision; a tombstone or [`Location::NONE`] if the key does not exist.
+    /// Returns the newest row of `key` at or below `revision`. The result is a tombstone or
+    /// [`Location::NONE`] if the key does not exist at that revision.
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Location {
         match self.index.find(&self.arena, key) {
             Ok(position) => self.row_at(self.index.row(position), revision, &mut 0),
@@ -242,13 +251,14 @@ impl State {
         }
     }
 
-    /// The record of a key that exists at a revision.
+    /// Returns the record of `key` at `revision`, or `None` if the key does not exist then.
     pub(super) fn find(&self, key: &[u8], revision: i64) -> Option<StoredRecord> {
         let row = self.get(key, revision);
         (!row.is_tombstone()).then(|| self.arena.share(row))
     }
 
-    /// From the newest row of a key, the newest that is not above a revision. Counts its steps.
+    /// Follows a key's version chain from `newest` to the first row at or below `revision`. Adds
+    /// the number of skipped versions to `steps`.
     pub(super) fn row_at(&self, newest: Location, revision: i64, steps: &mut usize) -> Location {
         let mut row = newest;
         if self.newest > revision {
@@ -260,8 +270,11 @@ impl State {
         row
     }
 
-    /// Calls `visit` with each row that exists at a revision, in key order, until it says false. After some steps
-    /// it stops by itself and returns the key to go on after.
+    /// Calls `visit` with each live row of `keys` at `revision`, in key order, until it returns
+    /// false.
+    ///
+    /// Pauses after about [`SCAN_STEPS_MAX`] steps and returns the key to pass as `resume`. Returns
+    /// `None` when the scan is complete.
     pub(super) fn walk(
         &self,
         keys: KeyRange<'_>,
@@ -286,7 +299,8 @@ impl State {
         None
     }
 
-    /// The number of keys that exist at a revision, if that can be told without visiting them.
+    /// Returns the number of live keys at `revision` from the per-leaf counts, or `None` if newer
+    /// rows exist, which requires a scan.
     pub(super) fn count_without_scan(&self, keys: KeyRange<'_>, revision: i64) -> Option<u64> {
         if self.newest > revision {
             return None;
@@ -295,8 +309,11 @@ impl State {
         Some(self.index.count_live(from, to))
     }
 
-    /// Adds the number of keys that exist at a revision to `count`, leaf by leaf; a leaf without newer rows knows its
-    /// number. After some steps it stops and returns the key to go on after.
+    /// Adds the number of live keys at `revision` to `count`, using the cached count of each leaf
+    /// that has no newer rows.
+    ///
+    /// Pauses after about [`SCAN_STEPS_MAX`] steps and returns the key to pass as `resume`. Returns
+    /// `None` when the count is complete.
     pub(super) fn count(
         &self,
         keys: KeyRange<'_>,
@@ -326,7 +343,8 @@ impl State {
         None
     }
 
-    /// The bounds of a range in the index, or of what remains of it.
+    /// Returns the start and end positions of `keys` in the index, starting after `resume` if it is
+    /// set.
     fn index_bounds(
         &self,
         keys: KeyRange<'_>,
@@ -347,7 +365,8 @@ impl State {
         )
     }
 
-    /// The numbers that a put of this key at this revision gets, and the lease that the key has until then.
+    /// Returns the revisions and version for a put of `key` at revision `main`, and the key's
+    /// current lease.
     pub(super) fn next_metadata(&self, key: &[u8], main: i64) -> (Fields, i64) {
         let newest = self
             .index
@@ -378,7 +397,7 @@ impl State {
         (new, old.lease)
     }
 
-    /// Adds a put; returns the lease that the key had.
+    /// Appends a new version of `key`, and returns its previous lease.
     pub(super) fn put(
         &mut self,
         revision: (i64, i64),
@@ -404,7 +423,7 @@ impl State {
         old_lease
     }
 
-    /// Adds a put whose record was made beforehand.
+    /// Appends a new version of `key` whose record is already encoded.
     pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: StoredRecord) {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
@@ -418,7 +437,7 @@ impl State {
         self.link(found, key, revision, location);
     }
 
-    /// Deletes the key of an existing row; returns that row's record.
+    /// Appends a tombstone for the key whose newest row is `newest`, and returns that row's record.
     pub(super) fn delete(&mut self, revision: (i64, i64), newest: Location) -> StoredRecord {
         let deleted = self.arena.share(newest);
         let key = deleted.key();
@@ -458,7 +477,7 @@ impl State {
         self.checkpoint_bytes += self.checkpoint_row_bytes(row);
     }
 
-    /// Bytes that a row takes in the image.
+    /// Returns the size of a row in a checkpoint, in bytes.
     pub(super) fn checkpoint_row_bytes(&self, row: Location) -> u64 {
         CHECKPOINT_ROW_BYTES + u64::from(row.is_tombstone()) + self.arena.record_len(row) as u64
     }

@@ -1,4 +1,4 @@
-//! The mutator: transactions, one at a time.
+//! The single writer of the MVCC store, and its write transactions.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, RwLockWriteGuard};
@@ -21,24 +21,24 @@ use super::{compare, compressor, record};
 use crate::error::RequestError;
 use crate::types::{Index, LeaseId, Revision};
 
-/// What an empty database image takes.
+/// The size of an empty checkpoint.
 const CHECKPOINT_BYTES_MIN: u64 = 20 << 10;
 
-/// The store, as its only writer holds it. Reading is done through a [`View`].
+/// The write handle of the MVCC store. Other threads read through a [`View`].
 #[derive(Debug)]
 pub struct Store {
     pub(super) shared: Arc<Shared>,
     /// Compactions whose rows are still to be removed, oldest first.
     pub(super) jobs: VecDeque<CompactionJob>,
-    /// Whether the last step of a compaction had to wait for a reader.
+    /// Whether a reader's pin blocked the last compaction step.
     pub(super) is_compaction_blocked: bool,
-    /// Whether the last transaction left more unpacked than may be.
+    /// Whether the compression backlog exceeded its limit after the last transaction.
     is_compression_behind: bool,
-    /// Where the values of puts lie, while that is a file.
+    /// The mapped file that holds the values of incoming puts, set during WAL replay.
     source: Option<Arc<BackingFile>>,
-    /// The entry of the log that is being applied.
+    /// The index of the Raft entry that is being applied.
     entry: Index,
-    /// How it was used; what another store did before it took this one's place is not counted.
+    /// Operation counters. [`Self::replace`] keeps them and ignores those of the other store.
     pub(super) counts: Counts,
 }
 
@@ -49,7 +49,7 @@ impl Default for Store {
 }
 
 impl Store {
-    /// An empty store at revision 1.
+    /// Creates an empty store at revision 1.
     pub fn new() -> Self {
         Self {
             shared: Arc::new(Shared::new(State::new())),
@@ -62,29 +62,31 @@ impl Store {
         }
     }
 
-    /// How it was used so far.
+    /// Returns the operation counters.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// A reading handle.
+    /// Returns a handle for reading the store from other threads.
     pub fn view(&self) -> View {
         View {
             shared: Arc::clone(&self.shared),
         }
     }
 
-    /// The current main revision.
+    /// Returns the current revision.
     pub fn revision(&self) -> Revision {
         Revision(self.shared.revision())
     }
 
-    /// Reads below this are refused; -1 when never compacted.
+    /// Returns the compact revision, below which reads fail, or -1 if the store was never
+    /// compacted.
     pub fn compact_revision(&self) -> Revision {
         Revision(self.shared.compacted())
     }
 
-    /// Takes the contents of another store, as when a snapshot arrives. Views stay valid and show the new contents.
+    /// Replaces the contents with those of `other`, to install a snapshot. Existing views see the
+    /// new contents.
     pub fn replace(&mut self, other: Self) {
         self.jobs = other.jobs;
         let mut other = other.shared.write();
@@ -95,7 +97,7 @@ impl Store {
         self.shared.publish(&state);
     }
 
-    /// The key as it is now.
+    /// Returns the current version of `key`, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         let found = {
             let state = self.shared.read();
@@ -104,23 +106,25 @@ impl Store {
         found.map(StoredRecord::decode)
     }
 
-    /// From now on the values of puts lie in this file, and long ones are left there; or no longer.
+    /// Declares that the values of subsequent puts are slices of the mapped file `source`, so that
+    /// large ones are referenced instead of copied. `None` restores copying.
     pub(crate) fn set_backing_file(&mut self, source: Option<Arc<BackingFile>>) {
         self.source = source;
     }
 
-    /// What is put from now on is in this entry of the log.
+    /// Sets the index of the Raft entry that subsequent writes come from.
     pub(crate) fn begin_entry(&mut self, entry: Index) {
         self.entry = entry;
     }
 
-    /// These keys will be written or compared next, which is quicker after this.
+    /// Loads the index entries and records of `keys` into the CPU cache, before they are written or
+    /// compared.
     pub(crate) fn prefetch(&self, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let state = self.shared.read();
         state.index.prefetch(&state.arena, keys);
     }
 
-    /// Begins a transaction.
+    /// Begins a write transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
         if std::mem::take(&mut self.is_compression_behind) {
             compressor::catch_up(&self.shared);
@@ -139,54 +143,55 @@ impl Store {
         }
     }
 
-    /// Whether all conditions hold now.
+    /// Returns whether all `compares` are true at the current revision.
     pub(crate) fn all_hold(&self, compares: &[pb::Compare]) -> bool {
         compare::all_hold(&self.shared, self.shared.revision(), compares)
     }
 
-    /// Whether a range inside a transaction may be read now.
+    /// Validates the revision of a range request inside a transaction.
     pub(crate) fn check_txn_range(&self, request: &pb::RangeRequest) -> Result<(), RequestError> {
         compare::check_range(&self.shared, self.shared.revision(), request)
     }
 
-    /// An honest estimate of the size of the database image, rows that a compaction still has to remove included.
+    /// Estimates the size of a checkpoint in bytes, including rows that compaction has yet to
+    /// remove.
     pub fn size_bytes(&self) -> u64 {
         self.shared.read().size_bytes()
     }
 
-    /// Panics if the index is not sound. Looks at every key.
+    /// Panics if the index or the revisions are inconsistent. Visits every key.
     pub fn check(&self) {
         let state = self.shared.read();
         state.index.check(&state.arena);
         assert!(
             state.floor <= state.compacted,
-            "rows are removed only below the compaction"
+            "rows are removed only up to the compact revision"
         );
         assert!(
             state.compacted <= state.revision,
-            "compaction never passes the revision"
+            "the compact revision is at most the current revision"
         );
         assert_eq!(
             state.revision,
             self.shared.revision(),
-            "the published revision is the state's"
+            "the published revision matches the state"
         );
     }
 }
 
-/// A transaction of the store: its changes become visible together, when it ends. It cannot be undone, so all that
-/// may be refused is checked before; dropping it ends it.
+/// A write transaction, whose changes become visible atomically when it is ended or dropped. There
+/// is no rollback, so the caller must validate the request first.
 #[derive(Debug)]
 pub struct WriteTxn<'a> {
     shared: &'a Shared,
-    /// The lock is kept from one change to the next, but not while ranges are read.
+    /// The write lock, which is kept between changes but released for range reads.
     guard: Option<RwLockWriteGuard<'a, State>>,
-    /// The revision before the transaction.
+    /// The store's revision when the transaction began.
     start_revision: i64,
     changes: i64,
-    /// What it has done so far.
+    /// The operation counters of this transaction.
     txn_counts: Counts,
-    /// Where that is added at the end.
+    /// The store's counters, to which `txn_counts` is added on drop.
     counts: &'a mut Counts,
     is_compression_behind: &'a mut bool,
     source: Option<&'a Arc<BackingFile>>,
@@ -194,12 +199,13 @@ pub struct WriteTxn<'a> {
 }
 
 impl<'a> WriteTxn<'a> {
-    /// The revision that reads of the transaction see: one more than before once something changed.
+    /// Returns the revision at which the transaction reads: the starting revision, plus one after
+    /// the first change.
     pub fn revision(&self) -> Revision {
         Revision(self.start_revision + i64::from(self.changes > 0))
     }
 
-    /// The key as the transaction sees it.
+    /// Returns the current version of `key`, including this transaction's own writes.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         let found = match &self.guard {
             Some(state) => state.find(key, self.revision().0),
@@ -208,7 +214,7 @@ impl<'a> WriteTxn<'a> {
         found.map(StoredRecord::decode)
     }
 
-    /// Answers a range as the transaction sees it.
+    /// Executes a range request that sees this transaction's own writes.
     pub fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         self.guard = None;
         self.txn_counts.ranges += 1;
@@ -220,7 +226,7 @@ impl<'a> WriteTxn<'a> {
         )
     }
 
-    /// Writes a key; returns the lease that it had, 0 for none.
+    /// Writes a key, and returns its previous lease, or 0 if it had none.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
         self.count_put(key, value);
         if key.len() + value.len() >= LARGE_RECORD_BYTES {
@@ -236,7 +242,8 @@ impl<'a> WriteTxn<'a> {
         LeaseId(self.state().put(revision, key, value, lease.0))
     }
 
-    /// The same with a value that may be kept instead of copied; see [`Store::borrow_from`].
+    /// Like [`Self::put`], but references a large value in its backing file instead of copying it;
+    /// see [`Store::set_backing_file`].
     pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
         let is_large = value.len() >= compressor::VALUE_BYTES_MIN;
         let Some(source) = self.source.filter(|_| is_large) else {
@@ -248,7 +255,8 @@ impl<'a> WriteTxn<'a> {
         })
     }
 
-    /// Deletes keys, calling `deleted` with each and its lease, in key order; returns their number.
+    /// Deletes a range of keys and returns their number. Calls `on_delete` with each key and its
+    /// lease, in key order.
     pub fn delete_range(
         &mut self,
         key: &[u8],
@@ -276,11 +284,12 @@ impl<'a> WriteTxn<'a> {
             if resume.is_none() {
                 return count;
             }
-            self.guard = None; // Readers go on between slices; what they must not see is above their revision.
+            self.guard = None; // Let readers run between batches. The new tombstones are above their revision.
         }
     }
 
-    /// Makes the changes visible; returns the revision of the store, which is the old one if nothing changed.
+    /// Commits the transaction. Returns the store's revision, which is unchanged if nothing was
+    /// written.
     pub fn end(self) -> Revision {
         self.revision()
     }
@@ -290,7 +299,7 @@ impl<'a> WriteTxn<'a> {
         self.txn_counts.put_bytes += (key.len() + value.len()) as u64;
     }
 
-    /// A long record is made without holding the lock.
+    /// Writes a key with a large record, which `encode` builds while the lock is released.
     fn put_large(
         &mut self,
         key: &[u8],
@@ -323,7 +332,7 @@ impl<'a> WriteTxn<'a> {
 impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
         self.counts.end_txn(&self.txn_counts);
-        // Half a transaction that a panic left must not be seen.
+        // Do not publish a partial transaction while unwinding from a panic.
         if self.changes > 0 && !std::thread::panicking() {
             let revision = self.revision().0;
             let shared = self.shared;
@@ -336,9 +345,9 @@ impl Drop for WriteTxn<'_> {
 }
 
 impl State {
-    /// Bytes of the database image.
+    /// Estimates the size of a checkpoint of this state, in bytes.
     pub(super) fn size_bytes(&self) -> u64 {
-        // Pages are filled to about 98 %, and one page in a few hundred is a branch.
+        // Add 2.5% for bbolt's overhead: pages are about 98% full, and a few are branch pages.
         CHECKPOINT_BYTES_MIN + self.checkpoint_bytes + self.checkpoint_bytes / 40
     }
 }

@@ -1,11 +1,12 @@
-//! Packed records: a long value is told by a [`Base`], the rest of its record stays as it was.
+//! The format of out-of-line records, whose large value is compressed or file-backed.
 //!
-//! So the key, the numbers and the checksum of a packed record are there without opening it; only a reader of the value
-//! pays for it. The record that comes out is the one that went in, byte by byte, which its checksum confirms each time.
+//! The value is kept in a separate [`Base`], optionally with a delta, and the other fields stay
+//! inline. The key, revisions, lease and checksum can therefore be read without decompression.
+//! Every reassembled record is verified against the checksum of the original.
 //!
 //! ```text
-//! head                                          difference           tail      trailer
-//! 0a key  10 create  18 modified  .. 2a length  empty for the base   30 lease  length of the tail, CRC-32C
+//! head                                          delta            tail      trailer
+//! 0a key  10 create  18 modified  .. 2a length  empty if none    30 lease  tail length, CRC-32C
 //! ```
 
 use std::sync::Arc;
@@ -18,33 +19,36 @@ use super::checksum;
 use super::codec::{Base, Dictionary, ZstdEncoder};
 use super::record::{self, Fields};
 
-/// A byte for the length of the tail, and the checksum.
+/// The size of the trailer: one byte for the tail's length and four for the CRC-32C.
 const TRAILER_BYTES: usize = 5;
 
-/// A difference is at most this fraction of its base; a value that has drifted further becomes a base itself. That also
-/// bounds what a key takes in vain once its history is compacted.
+/// A delta must be at least this many times smaller than its compressed base; otherwise the value
+/// becomes a new base. This also bounds the overhead of a base whose own row was compacted.
 const DELTA_RATIO_MIN: usize = 3;
 
-/// After so many differences in a row that were too long, only one value in as many is tried.
+/// After this many consecutive oversized deltas, delta encoding is tried only once per this many
+/// values.
 const MISSES_MAX: usize = 8;
 
-/// A record as it lies in the arena, which outlives the lock and is opened without it.
+/// A record in its stored form. It is reference-counted, so it can be decoded outside the lock.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRecord {
     pub(super) bytes: Bytes,
-    /// If it is packed.
+    /// The compressed or file-backed value, or `None` if the value is inline in `bytes`.
     pub(super) base: Option<Arc<Base>>,
 }
 
 impl StoredRecord {
-    /// A record whose value stays where it is; `None` for one that cannot be packed.
+    /// Creates a record whose value points into `encoded`, a record in the file `source`. Returns
+    /// `None` if the record's layout does not allow an out-of-line value.
     pub(super) fn file_backed(encoded: &Bytes, source: &Arc<BackingFile>) -> Option<Self> {
         let plain = InlineParts::parse(encoded)?;
         let value = encoded.slice_ref(plain.value);
         Some(Self::from_file_parts(plain.head, value, plain.tail, source))
     }
 
-    /// The same of a record in memory, whose value is to be read from there; `None` if that holds another one.
+    /// Creates a file-backed copy of the in-memory record `encoded`, using `value` from the file
+    /// `source`. Returns `None` if the two values differ.
     pub(super) fn file_backed_if_equal(
         encoded: &[u8],
         value: Bytes,
@@ -54,7 +58,7 @@ impl StoredRecord {
         Some(Self::from_file_parts(plain.head, value, plain.tail, source))
     }
 
-    /// The same of a put, whose value is not empty.
+    /// Creates the record for a put whose non-empty `value` is a slice of the file `source`.
     pub(super) fn file_backed_put(
         key: &[u8],
         metadata: &Fields,
@@ -72,7 +76,8 @@ impl StoredRecord {
     fn from_file_parts(head: &[u8], value: Bytes, tail: &[u8], source: &Arc<BackingFile>) -> Self {
         let parts = [head, &value, tail].into_iter();
         let checksum = parts.fold(0, crc32c::crc32c_append).to_le_bytes();
-        let tail_len = u8::try_from(tail.len()).expect("a packed record has a short tail");
+        let tail_len =
+            u8::try_from(tail.len()).expect("the tail of an out-of-line record is under 256 bytes");
         let source = Arc::clone(source);
         Self {
             bytes: [head, tail, &[tail_len], &checksum].concat().into(),
@@ -80,7 +85,7 @@ impl StoredRecord {
         }
     }
 
-    /// Goes on with a CRC-32C over the record that was put, without opening it.
+    /// Extends `crc` with the CRC-32C of the original record, without decompressing the value.
     pub(super) fn append_checksum(&self, crc: u32) -> u32 {
         match self.base {
             None => crc32c::crc32c_append(crc, &self.bytes),
@@ -100,7 +105,7 @@ impl StoredRecord {
         self.bytes.slice_ref(self.key())
     }
 
-    /// The record that was put.
+    /// Returns the original encoded `KeyValue`, decompressing the value if necessary.
     pub(crate) fn into_encoded(self) -> Bytes {
         match self.base {
             None => self.bytes,
@@ -108,7 +113,7 @@ impl StoredRecord {
         }
     }
 
-    /// The length of the record that was put.
+    /// Returns the length of the original encoded `KeyValue`.
     pub(super) fn record_len(&self) -> usize {
         match self.base {
             None => self.bytes.len(),
@@ -116,7 +121,7 @@ impl StoredRecord {
         }
     }
 
-    /// Appends the record that was put.
+    /// Appends the original encoded `KeyValue` to `out`.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
         match &self.base {
             None => out.extend_from_slice(&self.bytes),
@@ -124,7 +129,8 @@ impl StoredRecord {
         }
     }
 
-    /// The message. A borrowed value is fetched alone; [`Self::open`] and [`Self::append_to`] let the disk read ahead.
+    /// Decodes the record. A file-backed value is read without disk read-ahead, unlike in
+    /// [`Self::into_encoded`] and [`Self::append_to`], which serve scans.
     pub(super) fn decode(self) -> KeyValue {
         if let Some(Base::FileBacked { value, source }) = self.base.as_deref() {
             source.fetch(value);
@@ -132,7 +138,7 @@ impl StoredRecord {
         record::decode(self.into_encoded())
     }
 
-    /// The message without its value, which is not opened.
+    /// Decodes all fields except the value, so nothing is decompressed.
     pub(super) fn decode_without_value(self) -> KeyValue {
         let fields = fields(&self.bytes, self.base.is_some());
         KeyValue {
@@ -141,7 +147,7 @@ impl StoredRecord {
         }
     }
 
-    /// What the index alone would know: the message without value and lease.
+    /// Decodes all fields except the value and the lease, as for a `keys_only` range.
     pub(super) fn decode_key_only(self) -> KeyValue {
         KeyValue {
             lease: 0,
@@ -149,20 +155,20 @@ impl StoredRecord {
         }
     }
 
-    /// Whether it keeps a file mapped.
+    /// Returns whether the value is in a memory-mapped file, which this record keeps mapped.
     pub(super) fn is_file_backed(&self) -> bool {
         self.base.as_ref().is_some_and(|base| base.is_file_backed())
     }
 
-    /// Whether its value costs something.
+    /// Returns whether the value is compressed or file-backed, rather than inline.
     pub(super) fn is_out_of_line(&self) -> bool {
         self.base.is_some()
     }
 }
 
-/// The parts of a packed record.
+/// The parsed sections of a record whose value is stored out of line.
 struct OutOfLineParts<'a> {
-    /// The numbers, without a value.
+    /// All fields except the value.
     fields: Fields,
     head: &'a [u8],
     value_len: usize,
@@ -176,8 +182,8 @@ impl<'a> OutOfLineParts<'a> {
         let (rest, trailer) = stored.split_at(stored.len() - TRAILER_BYTES);
         let (rest, tail) = rest.split_at(rest.len() - usize::from(trailer[0]));
         let (mut fields, start, value_len) =
-            record::parse_head(rest).expect("a packed record has a value");
-        record::parse_tail(tail, &mut fields).expect("a packed record was read before");
+            record::parse_head(rest).expect("an out-of-line record has a value");
+        record::parse_tail(tail, &mut fields).expect("the record was validated when it was stored");
         let (head, delta) = rest.split_at(start);
         Self {
             fields,
@@ -185,17 +191,21 @@ impl<'a> OutOfLineParts<'a> {
             value_len,
             delta,
             tail,
-            checksum: u32::from_le_bytes(trailer[1..].try_into().expect("four bytes")),
+            checksum: u32::from_le_bytes(
+                trailer[1..]
+                    .try_into()
+                    .expect("the trailer ends with a 4-byte checksum"),
+            ),
         }
     }
 
-    /// The length of the record that was put.
+    /// Returns the length of the original record, with its value inline.
     fn record_len(&self) -> usize {
         self.head.len() + self.value_len + self.tail.len()
     }
 }
 
-/// The fields of a record; if it is packed, without its value.
+/// Parses the fields of a stored record. The value range is empty for an out-of-line record.
 pub(super) fn fields(stored: &[u8], is_out_of_line: bool) -> Fields {
     if is_out_of_line {
         OutOfLineParts::parse(stored).fields
@@ -204,12 +214,13 @@ pub(super) fn fields(stored: &[u8], is_out_of_line: bool) -> Fields {
     }
 }
 
-/// The length of the record that was put.
+/// Returns the original length of an out-of-line record, including its uncompressed value.
 pub(super) fn record_len(stored: &[u8]) -> usize {
     OutOfLineParts::parse(stored).record_len()
 }
 
-/// Goes on with a CRC-32C over the record that was put, without opening it.
+/// Extends `crc` with the CRC-32C of the original record, using the checksum in the trailer of the
+/// out-of-line record `stored`.
 pub(super) fn append_checksum(crc: u32, stored: &[u8]) -> u32 {
     let parts = OutOfLineParts::parse(stored);
     checksum::combine(crc, parts.checksum, parts.record_len())
@@ -221,10 +232,11 @@ fn reassemble(stored: &[u8], base: &Base) -> Bytes {
     Bytes::from(record)
 }
 
-/// Appends the record that was put.
+/// Reassembles the original record from an out-of-line record and its base, and appends it to
+/// `out`.
 ///
 /// # Panics
-/// If its value is another one by now. The member has lost data then, and must not go on.
+/// If the checksum does not match. The member has then lost data and must not continue.
 pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
     let is_intact = assemble(stored, out, |delta, out| match delta {
         [] => base.append_to(out),
@@ -245,7 +257,8 @@ pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
     );
 }
 
-/// Appends the record whose value `append_value` makes of the difference; whether that is the one that was put.
+/// Appends the original record to `out`, calling `append_value` with the delta to produce the
+/// value. Returns whether the result has the expected length and checksum.
 fn assemble(
     stored: &[u8],
     out: &mut Vec<u8>,
@@ -260,7 +273,7 @@ fn assemble(
     (out.len() - start, crc32c::crc32c(&out[start..])) == (parts.record_len(), parts.checksum)
 }
 
-/// A record that can be packed.
+/// An encoded `KeyValue`, split around its value so that the value can be moved out of line.
 struct InlineParts<'a> {
     encoded: &'a [u8],
     head: &'a [u8],
@@ -273,7 +286,8 @@ impl<'a> InlineParts<'a> {
     fn parse(encoded: &'a [u8]) -> Option<Self> {
         let value = record::fields(encoded).value;
         let (_, start, len) = record::parse_head(encoded)?;
-        // A record of a strange writer may hold two values; the second one counts, and the first would be lost.
+        // A record from another writer may repeat the value field. The last one wins in protobuf,
+        // and moving it out of line would lose the first.
         if value != (start..start + len) {
             return None;
         }
@@ -287,7 +301,8 @@ impl<'a> InlineParts<'a> {
         })
     }
 
-    /// Appends it packed. Nothing takes a record's place that does not open to it.
+    /// Appends the out-of-line form of the record to `out`, and asserts that it decodes back to the
+    /// original.
     fn write_out_of_line(
         &self,
         delta: &[u8],
@@ -308,18 +323,19 @@ impl<'a> InlineParts<'a> {
     }
 }
 
-/// Packs records.
+/// Compresses the values of records, choosing between a new base and a delta.
 #[derive(Debug)]
 pub(super) struct RecordCompressor {
     compressor: ZstdEncoder,
     value_bytes_min: usize,
     require_savings: bool,
-    /// Updates since the last one that was packed as a difference.
+    /// The number of updates since the last one that was stored as a delta.
     misses: usize,
 }
 
 impl RecordCompressor {
-    /// One for values that are at least so long and, with `gain_wanted`, become shorter by an eighth.
+    /// Creates a compressor for values of at least `value_bytes_min` bytes. With `require_savings`,
+    /// a value is compressed only if that saves at least an eighth.
     pub(super) fn new(value_bytes_min: usize, require_savings: bool) -> Self {
         Self {
             compressor: ZstdEncoder::default(),
@@ -329,8 +345,10 @@ impl RecordCompressor {
         }
     }
 
-    /// Appends the packed record and returns its base: `earlier` if the value is much like that, else a new one. Appends
-    /// nothing if it returns none.
+    /// Appends the compressed record to `out` and returns its base: `previous_base` if the value is
+    /// stored as a delta against it, otherwise a new base.
+    ///
+    /// Returns `None` and appends nothing if the record should stay uncompressed.
     pub(super) fn compress(
         &mut self,
         encoded: &[u8],
@@ -340,7 +358,8 @@ impl RecordCompressor {
     ) -> Option<Arc<Base>> {
         let plain =
             InlineParts::parse(encoded).filter(|it| it.value.len() >= self.value_bytes_min)?;
-        // A value that has shrunk must neither keep a long base alive nor be read at its price.
+        // Skip a base that is over 25% larger than the value. The delta would keep it in memory,
+        // and every read would have to decompress it.
         let fits = |base: &Arc<Base>| base.value_len() * 4 <= plain.value.len() * 5;
         if let Some(base) = previous_base.filter(fits) {
             let should_try = self.misses < MISSES_MAX || self.misses.is_multiple_of(MISSES_MAX);
@@ -426,7 +445,7 @@ mod tests {
         }
     }
 
-    /// Bytes of which so many bits each are random.
+    /// Returns `len` pseudorandom bytes with `bits` bits of entropy each.
     fn noise(mut random: u64, bits: u32, len: usize) -> Vec<u8> {
         std::iter::repeat_with(|| {
             random = random
@@ -438,14 +457,15 @@ mod tests {
         .collect()
     }
 
-    /// For each value after the first, whether it is packed as a difference from the base of the one before.
+    /// Compresses successive versions of a key. Returns, for each version after the first, whether
+    /// it was stored as a delta against the previous version's base.
     fn delta_flags(versions: &[Vec<u8>]) -> Vec<bool> {
         let mut encoder = RecordCompressor::new(1, true);
         let mut bases: Vec<Arc<Base>> = Vec::new();
         for value in versions {
             let (plain, mut stored) = (encoded(b"k", value, 0), Vec::new());
             let base = encoder.compress(&plain, bases.last().cloned(), None, &mut stored);
-            let base = base.expect("it can be compressed");
+            let base = base.unwrap();
             assert_eq!(reassemble(&stored, &base), plain);
             bases.push(base);
         }
@@ -515,6 +535,6 @@ mod tests {
         let (plain, mut stored) = (encoded(b"key", b"some value", 0), Vec::new());
         let base = RecordCompressor::new(1, false).compress(&plain, None, None, &mut stored);
         stored[2] ^= 1;
-        reassemble(&stored, &base.expect("packed"));
+        reassemble(&stored, &base.unwrap());
     }
 }

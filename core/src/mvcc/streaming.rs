@@ -20,20 +20,23 @@ use super::listing::{Listing, Projection};
 use super::state::Shared;
 use super::stored_record::{self, StoredRecord};
 
-/// Compacted values that one response copies to memory without regard to its client's progress.
+/// The maximum size of the compacted values that one response may copy to memory, regardless of its
+/// client's progress.
 const COPY_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 16 << 20 };
 
-/// Checkpoints after which a response must release its files. The first one only replaces the file
-/// that the response began with, so all stalled clients together hold one old checkpoint.
+/// The number of checkpoints after which a response must release its files. The first checkpoint
+/// only replaces the file that the response started with, so stalled clients together retain one
+/// old checkpoint.
 const CHECKPOINTS_MAX: u32 = 2;
 
-/// Ticks without progress after which a client counts as stalled: ten seconds in the server.
+/// The number of ticks without progress after which a client is stalled: ten seconds in the server.
 const STALLED_TICKS: u32 = 40;
 
-/// Ticks between two passes over a response. Most responses end before their first pass.
+/// The number of ticks between relocation passes over a response. Most responses finish before
+/// their first pass.
 const PASS_TICKS: u32 = 20;
 
-/// Rows per step. This bounds how long the response and the store are locked.
+/// The number of rows relocated per step, which bounds how long the response and store are locked.
 const STEP_ROWS: usize = if cfg!(test) { 4 } else { 64 };
 
 /// A [`Listing`] that is being sent to a client, at the client's pace.
@@ -78,7 +81,7 @@ impl StreamedListing {
     }
 }
 
-/// Passes newly tracked responses to the [`Relocator`], which empties it at every tick.
+/// A queue of newly tracked responses, which the [`Relocator`] drains on every tick.
 #[derive(Debug, Default)]
 pub(super) struct Registry(RwLock<Vec<Weak<Rows>>>);
 
@@ -92,19 +95,20 @@ pub(crate) struct Relocator {
 #[derive(Debug)]
 struct OpenResponse {
     rows: Weak<Rows>,
-    /// Unsent rows at the last tick.
+    /// The number of unsent rows at the last tick.
     unsent: usize,
     ticks: u32,
     idle_ticks: u32,
-    /// Checkpoints since a pass last found all of its file-backed rows in the store.
+    /// The number of checkpoints since a pass last found all of the response's file-backed rows in
+    /// the store.
     checkpoints: u32,
-    /// Whether the last pass left compacted rows in their files.
+    /// Whether the last pass left compacted rows that keep their old files on disk.
     holds_files: bool,
     pass: Option<Pass>,
 }
 
-/// One pass over a response. It runs from the last row to the first, because the sender removes
-/// rows at the front.
+/// One relocation pass over a response's rows. It runs from the last row to the first, because the
+/// sender removes rows at the front.
 #[derive(Debug, Default)]
 struct Pass {
     visited: usize,
@@ -144,21 +148,23 @@ impl Relocator {
             .retain_mut(|response| response.tick().is_some());
     }
 
-    /// A new checkpoint has replaced the previous one.
+    /// Records that a new checkpoint has replaced the previous one.
     pub(crate) fn on_checkpoint(&mut self) {
         for response in &mut self.responses {
             response.checkpoints += 1;
         }
     }
 
-    /// The store has moved its own rows to the newest checkpoint, so responses can follow.
+    /// Starts a pass over every response. Call it once the store's own rows refer to the newest
+    /// checkpoint.
     pub(crate) fn on_store_moved(&mut self) {
         for response in &mut self.responses {
             response.pass.get_or_insert_default();
         }
     }
 
-    /// Visits a few rows of each response. Returns whether there is more to do before the next tick.
+    /// Visits a few rows of each response. Returns whether there is more to do before the next
+    /// tick.
     pub(crate) fn step(&mut self) -> bool {
         let mut has_more = false;
         for response in &mut self.responses {
@@ -182,7 +188,8 @@ impl OpenResponse {
         }
     }
 
-    /// Returns `None` once the response has ended.
+    /// Updates the client's progress, then starts a pass or cancels the response if needed. Returns
+    /// `None` once the response has finished or is canceled.
     fn tick(&mut self) -> Option<()> {
         let rows = self.rows.upgrade()?;
         let unsent = lock(&rows).as_ref()?.len();
@@ -247,8 +254,8 @@ impl OpenResponse {
     }
 }
 
-/// An equivalent of `row` that holds no file that the store has released. Returns `None` for a
-/// compacted row unless `copies` is set.
+/// Returns an equivalent of `row` that refers only to memory or to files that the store still uses.
+/// Returns `None` for a compacted row unless `copies` is set.
 fn relocate(
     shared: &Shared,
     row: &StoredRecord,
@@ -274,5 +281,6 @@ fn relocate(
 }
 
 fn lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().expect("a panic ends the process")
+    lock.write()
+        .expect("the lock is never poisoned, because a panic exits the process")
 }

@@ -1,29 +1,31 @@
-//! Dictionaries, trained on the values that are packed.
+//! Trains zstd dictionaries on samples of the values that are being compressed.
 
 use super::codec::{Dictionary, ZstdEncoder};
 
-/// From one dictionary to the next, so many times more is packed: the data may change, but training is dear.
+/// The factor by which the training interval grows after each dictionary. The data may change over
+/// time, but training is expensive.
 const INTERVAL_GROWTH: usize = 8;
-/// Values that a dictionary is made from; more of them make it hardly better.
+/// The maximum number of sample values. More samples barely improve the dictionary.
 const SAMPLES_MAX: usize = 256;
-/// What counts of each.
+/// The maximum length of a sample. Longer values are truncated.
 const SAMPLE_BYTES_MAX: usize = 16 << 10;
-/// Fewer bytes are no base for statistics, which cost some megabytes each time.
+/// The minimum total sample size for running zstd's trainer, which needs several megabytes of
+/// memory and gains little from less data.
 const TRAINING_BYTES_MIN: usize = 256 << 10;
-/// zstd's own advice for the length of a dictionary.
+/// The maximum dictionary size, as recommended by zstd.
 const DICTIONARY_BYTES_MAX: usize = 112 << 10;
 
-/// Sees values, and makes a dictionary of them now and then.
+/// Samples values and trains a new dictionary at exponentially growing intervals.
 #[derive(Debug)]
 pub(super) struct Trainer {
     samples: Samples,
-    /// Bytes of values seen since the last dictionary, and by which the next one is due.
+    /// The bytes of values observed since the last training. The next one runs at `due_bytes`.
     seen_bytes: usize,
     due_bytes: usize,
 }
 
 impl Trainer {
-    /// One whose first dictionary is due after so many bytes.
+    /// Creates a trainer that trains its first dictionary after observing `due_bytes` of values.
     pub(super) fn new(due_bytes: usize) -> Self {
         Self {
             samples: Samples::default(),
@@ -37,7 +39,8 @@ impl Trainer {
         self.samples.observe(value);
     }
 
-    /// A new dictionary if one is due; with `gain_wanted`, only if it makes values shorter than the present one does.
+    /// Trains a new dictionary if one is due. With `require_savings`, returns it only if it
+    /// compresses the samples at least 1/16 better than `current`.
     pub(super) fn train(
         &mut self,
         current: Option<&Dictionary>,
@@ -60,12 +63,12 @@ impl Trainer {
     }
 }
 
-/// Values from everywhere in what was seen, evenly.
+/// A bounded sample of values, evenly spaced over all values observed.
 #[derive(Debug, Default)]
 struct Samples {
     kept: Vec<Vec<u8>>,
     seen: usize,
-    /// One of 2^n is kept.
+    /// Every 2^`stride_log2`-th value is sampled. The stride doubles whenever `kept` is full.
     stride_log2: u32,
 }
 
@@ -87,7 +90,7 @@ impl Samples {
     }
 }
 
-/// What values have in common.
+/// Returns the contents of a zstd dictionary for `samples`.
 fn build_dictionary(samples: &[Vec<u8>]) -> Vec<u8> {
     let lengths: Vec<usize> = samples.iter().map(Vec::len).collect();
     let mut joined = samples.concat();
@@ -97,8 +100,8 @@ fn build_dictionary(samples: &[Vec<u8>]) -> Vec<u8> {
             return content;
         }
     }
-    // There are too few to learn from: then they are it themselves. Whatever they begin with, they are no dictionary in
-    // zstd's own format.
+    // With too little data to train on, use the samples themselves as a raw-content dictionary. The
+    // leading zero ensures that it does not start with zstd's dictionary magic number.
     joined.truncate(DICTIONARY_BYTES_MAX);
     joined.insert(0, 0);
     joined

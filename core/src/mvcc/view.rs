@@ -1,4 +1,4 @@
-//! Reading handles.
+//! Concurrent read handles of the MVCC store, and pins that delay compaction.
 
 use std::sync::Arc;
 
@@ -18,27 +18,27 @@ use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
 use crate::types::Revision;
 
-/// A handle that reads while the store is written; cheap to clone, `Send + Sync`.
+/// A handle for reading the store concurrently with the writer. Cheap to clone, and `Send + Sync`.
 ///
-/// A read sees the store at one revision, fixed when it begins. It holds the store's lock only for some hundred keys
-/// at a time; what it returns are views of the stored bytes, which it keeps alive.
+/// Each read sees a consistent state at one revision, and holds the lock for at most a few hundred
+/// keys at a time. Results share the stored buffers by reference counting.
 #[derive(Clone, Debug)]
 pub struct View {
     pub(super) shared: Arc<Shared>,
 }
 
 impl View {
-    /// The current main revision.
+    /// Returns the current revision.
     pub fn revision(&self) -> Revision {
         Revision(self.shared.revision())
     }
 
-    /// The compact revision; -1 when never compacted.
+    /// Returns the compact revision, or -1 if the store was never compacted.
     pub fn compact_revision(&self) -> Revision {
         Revision(self.shared.compacted())
     }
 
-    /// The key as it is now.
+    /// Returns the current version of `key`, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         let found = {
             let state = self.shared.read();
@@ -47,8 +47,8 @@ impl View {
         found.map(StoredRecord::decode)
     }
 
-    /// The key as it was right before a revision, as a watch with `prev_kv` shows it; `None` if it did not exist
-    /// or if that revision is compacted.
+    /// Returns the version of `key` just before `revision`, for a watch's `prev_kv`. Returns `None`
+    /// if the key did not exist then, or if that revision is compacted.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyValue> {
         let found = {
             let state = self.shared.read();
@@ -60,24 +60,26 @@ impl View {
         found.map(StoredRecord::decode)
     }
 
-    /// Answers a range with all of etcd's options; the header holds the revision only.
+    /// Executes a range request, with all of etcd's options. Only the header's revision is set.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         range::range(&self.shared, None, request, TotalCount::Exact)
     }
 
-    /// The same answer, its values still to be opened.
+    /// Executes a range request like [`Self::range`], but defers decompressing and encoding the
+    /// rows.
     pub fn list(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Exact).map(Listing::with_encoded_len)
     }
 
-    /// The same for a range that is read in pieces: `count` is not to be relied on, since counting what a past
-    /// revision shows takes longer than reading a piece of it.
+    /// Like [`Self::list`], but `count` may be too low. Use it to read a range in pages, because
+    /// counting all keys at a past revision takes longer than reading one page.
     pub fn list_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Optional)
             .map(Listing::with_encoded_len)
     }
 
-    /// Answers a read-only transaction, which holds nothing but ranges; the header holds the revision only.
+    /// Executes a read-only transaction, whose operations must all be ranges. Only the header's
+    /// revision is set.
     pub fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
         let pin = self.pin_current();
         let revision = pin.revision.0;
@@ -109,21 +111,23 @@ impl View {
         })
     }
 
-    /// `HashKV` at a revision, 0 is the current one.
+    /// Computes `HashKV` at `revision`, or at the current revision if it is 0.
     pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, RequestError> {
         hash::hash_kv(self, revision.0)
     }
 
-    /// Hashes kept of the latest compactions, in the order of their revision; without those that tell nothing, since no
-    /// key was left.
+    /// Returns the hashes of the most recent compactions, oldest first. Omits compactions that left
+    /// no live key, because members cannot compare those hashes.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         let state = self.shared.read();
         let comparable = state.hashes.iter().filter(|kept| kept.is_comparable);
         comparable.map(|kept| kept.hash).collect()
     }
 
-    /// Whether a hash at a revision can be compared with that of another member. Not where the revision shows no key: it
-    /// then depends on whether its member has compacted, in etcd too; nor where that is not known any more.
+    /// Returns whether members can compare their `HashKV` results at `revision`.
+    ///
+    /// This is false if no key exists at the revision, because the hash then depends on whether the
+    /// member has compacted, as in etcd. It is also false if the revision is compacted.
     pub fn is_hash_comparable_at(&self, revision: Revision) -> bool {
         let mut any = false;
         let mut resume = None;
@@ -143,14 +147,15 @@ impl View {
         }
     }
 
-    /// Up to `limit` rows of the history in revision order, from (main, sub) on. A reader that must not miss a row
-    /// looks at [`Self::compact_revision`] afterwards: rows below it may be gone.
+    /// Returns up to `limit` rows in revision order, starting at the (main, sub) revision `from`.
+    /// To detect rows lost to compaction, check [`Self::compact_revision`] afterward.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Vec<Row> {
         decode_rows(self.stored_history(from, limit))
     }
 
-    /// The first revision, from the compact revision on, with a key that the index lacks. A sound store has none. For
-    /// simulations: it looks at all these rows under the lock.
+    /// Returns the first revision, at or above the compact revision, whose key is missing from the
+    /// index, which indicates a bug. For the simulator only: it scans all those rows under the
+    /// lock.
     pub fn first_unindexed(&self) -> Option<Revision> {
         let state = self.shared.read();
         let rows = rows(
@@ -163,29 +168,31 @@ impl View {
         rows.iter().find(is_unindexed).map(|row| Revision(row.main))
     }
 
-    /// The rows of [`Self::history`], still to be opened.
+    /// Like [`Self::history`], but does not decompress the rows.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Vec<StoredRow> {
         let state = self.shared.read();
         let to = (state.revision + 1, 0);
         rows(&state, from, to, limit)
     }
 
-    /// Whether values may have to be opened, which takes some microseconds each.
+    /// Returns whether any value was ever compressed or file-backed. Reading such a value takes a
+    /// few microseconds.
     pub fn has_out_of_line_values(&self) -> bool {
         self.shared.read().arena.has_out_of_line_values
     }
 
-    /// Has threads hurry while they keep the mutator from its lock. What was set first stays.
+    /// Installs hooks that raise the priority of threads while they hold the store's lock. Only the
+    /// first call has an effect.
     pub fn set_priority_boost(&self, boost: PriorityBoost) {
         let _ = self.shared.priority_boost.set(boost);
     }
 
-    /// What packs the rows of this store.
+    /// Returns a compressor for this store's large values.
     pub fn compressor(&self) -> Compressor {
         Compressor::new(Arc::clone(&self.shared))
     }
 
-    /// Its values that files could lend.
+    /// Returns a handle for offloading this store's incompressible values to files.
     pub(crate) fn offload_handle(&self) -> OffloadHandle {
         OffloadHandle {
             shared: Arc::clone(&self.shared),
@@ -193,8 +200,8 @@ impl View {
         }
     }
 
-    /// For simulations: flips a bit of one value that is borrowed from the image or the log, whichever has a file at this
-    /// path. Whether there was one; who reads it panics.
+    /// Simulates bit rot by flipping one bit in a value that is backed by the checkpoint or WAL at
+    /// `path`. Returns whether such a value exists. Reading the value afterward panics.
     pub fn corrupt_file_backed_value(
         &self,
         path: &str,
@@ -206,13 +213,14 @@ impl View {
             .corrupt_file_backed_value(path, random_below)
     }
 
-    /// Holds off the removal of compacted rows, for a scan of the whole history as it is now.
+    /// Pins the entire history, so that compaction removes no rows during a full scan.
     pub fn pin(&self) -> Pin {
         let state = self.shared.read();
         self.pin_at(&state, i64::MIN)
     }
 
-    /// Holds off the removal of what the current revision shows, and of every row above it.
+    /// Pins the current revision, so that compaction keeps the rows visible at it and all later
+    /// rows.
     pub fn pin_current(&self) -> Pin {
         let state = self.shared.read();
         self.pin_at(&state, state.revision)
@@ -231,19 +239,20 @@ impl View {
         }
     }
 
-    /// An honest estimate of the size of the database image, rows that a compaction still has to remove included.
+    /// Estimates the size of a checkpoint in bytes, including rows that compaction has yet to
+    /// remove.
     pub fn size_bytes(&self) -> u64 {
         self.shared.read().size_bytes()
     }
 
-    /// Bytes of memory that rows, index and history take.
+    /// Returns the heap memory used by the rows, the key index and the history, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let state = self.shared.read();
         state.arena.memory_bytes() + state.index.memory_bytes() + state.history.memory_bytes()
     }
 }
 
-/// Holds off the removal of compacted rows as long as it lives. Writes go on, above its revision.
+/// A guard that keeps compaction from removing rows until it is dropped. It does not block writes.
 #[derive(Debug)]
 pub struct Pin {
     view: View,
@@ -253,20 +262,20 @@ pub struct Pin {
     pub revision: Revision,
     /// The compact revision when it was pinned.
     pub compact_revision: Revision,
-    /// The last compaction asked for, `scheduledCompactRev` of the image.
+    /// The revision of the last requested compaction when pinned (etcd's `scheduledCompactRev`).
     pub scheduled: Option<Revision>,
-    /// The last compaction whose rows are gone, `finishedCompactRev` of the image.
+    /// The revision of the last completed compaction when pinned (etcd's `finishedCompactRev`).
     pub finished: Option<Revision>,
 }
 
 impl Pin {
-    /// Up to `limit` rows in revision order, from (main, sub) to the pinned revision; `None` if the whole store was
-    /// replaced meanwhile.
+    /// Returns up to `limit` rows in revision order, from the (main, sub) revision `from` up to the
+    /// pinned revision. Returns `None` if a snapshot has replaced the store.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Option<Vec<Row>> {
         self.stored_history(from, limit).map(decode_rows)
     }
 
-    /// The same rows, still to be opened.
+    /// Like [`Self::history`], but does not decompress the rows.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Option<Vec<StoredRow>> {
         let batch = self.read_batch(from, limit)?;
         let rows = batch.rows().map(|row| StoredRow {
@@ -278,7 +287,8 @@ impl Pin {
         Some(rows.take_while(|row| row.main <= self.revision.0).collect())
     }
 
-    /// Up to `limit` rows in revision order, also those above the pinned revision.
+    /// Returns up to `limit` rows in revision order, including rows above the pinned revision.
+    /// Returns `None` if a snapshot has replaced the store.
     pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<RowBatch> {
         let state = self.view.shared.read();
         if !self.matches_epoch(&state) {
@@ -289,12 +299,13 @@ impl Pin {
         Some(state.arena.read_batch(rows))
     }
 
-    /// Whether the store is still the one that was pinned: if it was replaced, nothing is held off.
+    /// Returns whether the pinned rows are still readable, which is false once a snapshot has
+    /// replaced the store.
     pub fn holds(&self) -> bool {
         self.matches_epoch(&self.view.shared.read())
     }
 
-    /// Whether the store is still the one that was pinned.
+    /// Returns whether `state` has not been replaced by a snapshot since this pin was created.
     pub(super) fn matches_epoch(&self, state: &State) -> bool {
         state.epoch == self.epoch
     }
@@ -306,7 +317,7 @@ impl Drop for Pin {
     }
 }
 
-/// A row whose record is opened when it is needed: history may be long, and much of it is only looked through.
+/// A history row whose value is decompressed on demand, because scans often need only the key.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRow {
     pub(crate) main: i64,
@@ -359,6 +370,6 @@ fn rows(state: &State, from: (i64, i64), to: (i64, i64), limit: usize) -> Vec<St
 fn range_of(operation: &pb::RequestOp) -> &pb::RangeRequest {
     match &operation.request {
         Some(request_op::Request::RequestRange(range)) => range,
-        _ => panic!("a read-only transaction holds nothing but ranges"),
+        _ => panic!("a read-only transaction contains only ranges"),
     }
 }

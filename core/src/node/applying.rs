@@ -1,4 +1,4 @@
-//! Applying committed entries: decode, decide what each one is, answer the request that waits for it.
+//! The apply loop: decodes committed entries, applies them and replies to the waiting requests.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::{decode, raftpb};
@@ -19,7 +19,7 @@ impl Node {
             return;
         };
         self.metrics.begin_batch(last > self.recovered_last);
-        // What was in the log at the start lies in its mapped files.
+        // Entries replayed at startup point into memory-mapped WAL segments.
         let is_replayed = self.state.index < self.recovered_last;
         let source = is_replayed.then(|| BackingFile::new("member/wal", None));
         self.state.store.set_backing_file(source);
@@ -27,7 +27,8 @@ impl Node {
             if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
                 self.prefetch_keys(&entries[number..]);
             }
-            // A checkpoint may be ahead of the log's snapshot record: these are in the state already.
+            // The checkpoint may be ahead of the WAL's snapshot record, so skip entries that it
+            // contains.
             if entry.index <= self.state.index.0 {
                 if entry.index > self.state.membership_index().0
                     && let Err(error) = self.catch_up_membership(entry)
@@ -50,7 +51,8 @@ impl Node {
                 return self.stop(error.to_string());
             }
         }
-        // A single member is asked for no entries: one that joins is served from the disk at first.
+        // A sole member has no followers to cache entries for. A new member catches up from the
+        // WAL.
         let is_alone = self.state.membership.members().count() <= 1;
         let window_bytes_max = if is_alone {
             0
@@ -77,7 +79,8 @@ impl Node {
     fn apply_v2(&mut self, data: &bytes::Bytes) {
         if let Some(member) = self.state.apply_v2(data) {
             self.announce_peers();
-            // A replayed entry is etcd's, and may have other client URLs than this process.
+            // A replayed entry was written by etcd, and may list different client URLs than this
+            // process has.
             let is_new = self.state.index > self.recovered_last;
             self.upkeep.is_published |= is_new && member == self.config.member;
         }
@@ -121,9 +124,10 @@ impl Node {
         }
     }
 
-    /// An entry without content. The first one of a term is what its leader begins with: everything of earlier terms is
-    /// applied now. Later ones stand where raft-rs refused a change of the members, and mean nothing: to begin the
-    /// leases' time once more would take back what was promised to end.
+    /// Starts lease expiration on a new leader. The first empty entry of a term is the leader's
+    /// no-op, so all earlier terms are applied by then. Later empty entries replace conf changes
+    /// that raft-rs rejected. They are ignored, because restarting the lease timers again would
+    /// revive expired leases.
     fn on_empty_entry(&mut self, term: Term) {
         let is_leader = self.consensus.is_leader() && self.consensus.term() == term;
         if is_leader && self.leadership.lessor_promoted_term != Some(term) {
@@ -161,8 +165,8 @@ impl Node {
         }
         if request.alarm.is_some() {
             self.refresh_alarms();
-            // The alarm is there: it speaks for all that was refused before it. What of that were still to be said
-            // after an operator has made room and ended it would raise it again for nothing.
+            // The active alarm covers all earlier rejections. A leftover request would raise it
+            // again after an operator has freed space and disarmed it.
             if self.state.has_alarm(pb::AlarmType::Nospace) {
                 self.upkeep.wants_no_space_alarm = false;
             }
@@ -179,7 +183,8 @@ impl Node {
         Ok(())
     }
 
-    /// Logins that were in the log before this process began are over: its restart would make them last longer.
+    /// Emits auth token changes, except during WAL replay, where a restart would extend the
+    /// lifetime of old tokens.
     fn announce_tokens(&mut self) {
         let changes = self.state.auth.take_token_changes();
         if self.state.index > self.recovered_last {
@@ -192,7 +197,8 @@ impl Node {
             return;
         }
         match applied {
-            // It has happened, so its time cannot be over: to remove the rows of gigabytes takes as long as it takes.
+            // The compaction is applied, so it must not time out, however long removing its rows
+            // takes.
             Ok(response) if physical && self.state.store.is_compacting() => {
                 self.compactions.push((ticket, response))
             }
@@ -200,7 +206,7 @@ impl Node {
         }
     }
 
-    /// Answers the physical compactions that wait.
+    /// Replies to the physical compactions that were waiting for their rows to be removed.
     pub(super) fn reply_to_compactions(&mut self) {
         for (ticket, response) in std::mem::take(&mut self.compactions) {
             self.reply(ticket, Ok(response));
@@ -216,7 +222,7 @@ impl Node {
             .membership
             .apply(&change, self.config.learners_max);
         if result.is_err() {
-            // Raft must know that the change is over; a change of member 0 changes nothing.
+            // Raft must still see the change complete. A change for member 0 is a no-op.
             change = raftpb::ConfChange::new(
                 0,
                 raftpb::ConfChangeType::ConfChangeAddNode,

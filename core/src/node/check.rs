@@ -1,22 +1,21 @@
-//! The invariants of a node, one function each.
+//! Runtime checks of a node's invariants.
 //!
-//! | name | holds because | source |
-//! |---|---|---|
-//! | `applied_not_beyond_committed` | only committed entries are handed to apply | Raft 5.3 |
-//! | `applied_index_is_consensus_applied` | every committed entry is applied before the next step | ours |
-//! | `voters_are_the_members` | one place applies conf changes to both | etcd `confState` |
-//! | `only_a_leader_ends_leases` | a lessor is promoted by the leader's own entry, demoted at once | etcd lessor |
-//! | `leases_begin_anew_once_a_term` | the term of a promotion is noted until the demotion | ours |
-//! | `checkpoint_not_beyond_applied` | an image holds applied entries only | ours |
-//! | `merged_permissions_follow_from_the_roles` | every change and every restore merges them anew | etcd#14571 |
-//! | `next_beyond_matched` | a late rejection is taken for what it is | etcd raft `Progress`: `Match < Next` |
-//! | `nothing_waits_for_a_write_that_is_durable` | messages are released with the write | Raft 5.1, TiKV async ready |
+//! | Invariant | Reason (source) |
+//! |---|---|
+//! | `applied_not_beyond_committed` | Only committed entries are applied (Raft 5.3) |
+//! | `voters_are_the_members` | One function applies conf changes to both (etcd `confState`) |
+//! | `only_the_leader_expires_leases` | The lessor is demoted on step-down (etcd lessor) |
+//! | `lessor_promoted_once_per_term` | The promotion's term is kept until the demotion |
+//! | `checkpoint_not_beyond_applied` | A checkpoint holds only applied entries |
+//! | `merged_permissions_follow_from_the_roles` | Rebuilt on change and restore (etcd#14571) |
+//! | `next_beyond_matched` | Stale rejections are filtered (etcd Raft: `Match < Next`) |
+//! | `nothing_waits_for_a_write_that_is_durable` | A write releases its messages (Raft 5.1, TiKV) |
 
 use super::Node;
 
 impl Node {
-    /// Checks every invariant; panics with the name of the one that does not hold. Cheap enough for every event of
-    /// a simulation.
+    /// Checks the node's invariants, and panics with the name of a violated one. Cheap enough to
+    /// run after every simulation event.
     pub fn check(&self) {
         self.consensus.check();
         self.check_applied();
@@ -26,7 +25,7 @@ impl Node {
         self.state.auth.check();
     }
 
-    /// Checks the invariants of everything that is stored, too: each key and each lease is looked at.
+    /// Like [`Self::check`], but also scans every key and lease.
     pub fn check_content(&self) {
         self.check();
         self.state.store.check();
@@ -34,7 +33,8 @@ impl Node {
     }
 
     fn check_applied(&self) {
-        // A checkpoint that is ahead of its record in the log makes the state run ahead of consensus for a while.
+        // A checkpoint ahead of its WAL record puts the state ahead of the commit index for a
+        // while.
         let committed = self.consensus.committed();
         let ahead = self.state.index.max(self.checkpoints.last);
         assert!(
@@ -66,14 +66,14 @@ impl Node {
 
     fn check_leases(&self) {
         let is_promoted = self.state.lessor.is_leader();
-        // Between losing leadership and the next flush the lessor may still believe in it; it decides nothing then.
+        // After a step-down the lessor stays promoted until the next flush, but takes no action.
         assert!(
             !is_promoted || self.leadership.leader.is_some(),
-            "only_a_leader_ends_leases"
+            "only_the_leader_expires_leases"
         );
         assert!(
             !is_promoted || self.leadership.lessor_promoted_term.is_some(),
-            "leases_begin_anew_once_a_term"
+            "lessor_promoted_once_per_term"
         );
     }
 

@@ -1,4 +1,5 @@
-//! When a member writes a checkpoint, and what follows: the record in the log, the purge, the answers.
+//! Checkpoint scheduling, and the steps after a checkpoint: the WAL record, the purge and the
+//! replies.
 
 use std::time::Duration;
 
@@ -19,33 +20,34 @@ const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// When to checkpoint, and which requests wait for it.
+/// The checkpoint schedule and the requests that wait for a checkpoint.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
-    /// The applied index of the newest durable one.
+    /// The applied index of the latest durable checkpoint.
     pub(super) last: Index,
-    /// Bytes of entries applied since the newest one began.
+    /// The bytes of entries applied since the latest checkpoint started.
     pub(super) bytes_since: u64,
-    /// How large the data were by then.
+    /// The store's size when the latest checkpoint started.
     data_bytes: u64,
-    /// The same, with what the log says of it; `None` before the first.
+    /// The snapshot record of the latest durable checkpoint, or `None` if there is none to send.
     pub(super) record: Option<SnapshotRecord>,
-    /// Since when the state has had changes that no checkpoint has or is about to have.
+    /// The time of the oldest change that no finished or running checkpoint includes.
     stale_since: Option<Time>,
-    /// The one being written.
+    /// The checkpoint that is being written.
     pub(super) in_flight: Option<SnapshotRecord>,
-    /// Where the cluster's version went down; a checkpoint from there on is wanted.
+    /// The index at which the cluster version was lowered. A checkpoint that includes it is
+    /// required.
     pub(super) downgrade_index: Option<Index>,
-    /// Requests for one.
+    /// The requests that wait for the next checkpoint.
     pub(super) waiting: Vec<Ticket>,
-    /// Requests for what one would hold.
+    /// The requests that wait for a pinned view of the state, for a backup.
     pub(super) backup_requests: Vec<Ticket>,
     /// If the last attempt failed: when, and how long to wait before the next one.
     backoff: Option<(Time, Duration)>,
 }
 
 impl Checkpoints {
-    /// Those of a member whose state was just read from its checkpoint, if it has one.
+    /// Creates the schedule for a state that was just loaded from its checkpoint, or is empty.
     pub(super) fn new(state: &State) -> Self {
         Self {
             last: state.index,
@@ -61,7 +63,7 @@ impl Checkpoints {
         }
     }
 
-    /// A received image has replaced the newest one.
+    /// Records that a received snapshot has replaced the checkpoint.
     pub(super) fn on_installed(&mut self, record: SnapshotRecord, data_bytes: u64) {
         assert!(
             self.in_flight.is_none(),
@@ -75,7 +77,7 @@ impl Checkpoints {
     }
 }
 
-/// What the log says of a checkpoint of this state.
+/// Builds the WAL snapshot record for a checkpoint of `state`.
 pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
     SnapshotRecord {
         index: state.index,
@@ -111,8 +113,8 @@ impl Node {
         {
             return;
         }
-        // Measured by the data of the last checkpoint, not by those of now: while keys are only added, both grow alike,
-        // and the log would never catch up.
+        // Compare with the data size at the last checkpoint. In an insert-only workload, the
+        // current size grows as fast as the log, so the threshold would never be reached.
         let bytes_due = self
             .checkpoints
             .data_bytes
@@ -142,7 +144,8 @@ impl Node {
             .push(Output::Checkpoint(Box::new(self.state.checkpoint())));
     }
 
-    /// An image shows a compaction as done or not begun: one by half would leave rows that belong to neither.
+    /// Replies to backup requests with a pinned view of the state. Waits for a running compaction,
+    /// because a backup must not contain a partial one.
     pub(super) fn serve_backup_requests(&mut self) {
         if self.checkpoints.backup_requests.is_empty()
             || self.state.store.is_compacting()
@@ -156,14 +159,18 @@ impl Node {
         }
     }
 
-    /// The image is in place: the log may say so.
+    /// Handles a finished checkpoint: records it in the WAL or backs off after a failure, then
+    /// replies to the waiting requests.
     pub(super) fn on_checkpointed(&mut self, index: Index, done: bool) {
         let record = self
             .checkpoints
             .in_flight
             .take()
-            .expect("a checkpoint was under way");
-        assert_eq!(record.index, index, "the checkpoint that was asked for");
+            .expect("a checkpoint is in flight");
+        assert_eq!(
+            record.index, index,
+            "the finished checkpoint is the one in flight"
+        );
         let delay = self
             .checkpoints
             .backoff

@@ -1,13 +1,14 @@
-//! When members are compared, and what follows: the leader asks at fixed intervals, and has the alarm raised for those
-//! whose data differ.
+//! Periodic corruption checks: the leader compares the members' hashes and raises the CORRUPT alarm
+//! on a mismatch.
 //!
-//! Two comparisons, as in etcd: one of everything at the newest revision, one of the hashes that compactions left behind.
-//! One goes on at a time. What the hashes mean is decided in [`crate::corruption`].
+//! As in etcd, a full check hashes all data at the latest revision, and a compaction check compares
+//! the hashes computed during compactions. Only one check runs at a time. [`crate::corruption`]
+//! interprets the hashes.
 //!
 //! ```text
-//!   everything:   gather own + others' ─► linearizable read ─► gather own ─► compare
-//!   compactions:  newest one not settled: gather others' ─► compare ─► all have it: settled
-//!                                                              └─► not all: the one before it
+//!   full:        own and peer hashes ─► linearizable read ─► own hash again ─► compare
+//!   compaction:  peer hashes of newest unverified ─► compare ─► all present: verified
+//!                                                       └─► some missing: try the previous
 //! ```
 
 use std::time::Duration;
@@ -23,28 +24,29 @@ use crate::corruption::{
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Ticket, Time};
 
-/// The comparisons of this member.
+/// The schedule and progress of the periodic corruption checks.
 #[derive(Debug)]
 pub(super) struct CorruptionChecks {
     full_check_due: Time,
     compaction_check_due: Time,
-    /// Names what is gathered; an answer to an earlier question means nothing.
+    /// The sequence number of the latest hash request. Responses to earlier requests are ignored.
     request_number: u64,
     stage: Stage,
-    /// Compactions up to here are equal on all members.
+    /// The revision of the latest compaction whose hash matched on all members.
     verified_revision: Revision,
 }
 
 #[derive(Debug)]
 enum Stage {
     Idle,
-    /// Everything: own hash and the others'.
+    /// Full check: waiting for the local and peer hashes.
     FirstHash,
-    /// Everything: the read that makes this member's revision the newest.
+    /// Full check: waiting for a linearizable read, which brings this member up to date.
     ReadIndex(InitialHash, Vec<PeerHash>),
-    /// Everything: own hash again.
+    /// Full check: waiting for the second local hash.
     SecondHash(InitialHash, Vec<PeerHash>),
-    /// Compactions: the last of the list is asked for, the others are older.
+    /// Compaction check: holds the unverified local hashes, oldest first, while peers are queried
+    /// for the last.
     Compactions(Vec<HashKv>),
 }
 
@@ -69,7 +71,7 @@ impl CorruptionChecks {
 }
 
 impl Node {
-    /// Begins a comparison whose time has come.
+    /// Starts a corruption check if one is due and this member is the leader.
     pub(super) fn check_corruption_when_due(&mut self) {
         let checks = &mut self.corruption_checks;
         let is_idle = matches!(checks.stage, Stage::Idle);
@@ -83,7 +85,9 @@ impl Node {
         }
         if checks.compaction_check_due <= self.now && is_idle {
             let interval = self.config.compact_hash_check_interval;
-            checks.compaction_check_due = self.now.after(interval.expect("it was due"));
+            checks.compaction_check_due = self
+                .now
+                .after(interval.expect("a check is only due if it has an interval"));
             if self.consensus.is_leader() {
                 let verified_revision = checks.verified_revision;
                 let mut hashes = self.state.store.view().compaction_hashes();
@@ -94,7 +98,7 @@ impl Node {
         }
     }
 
-    /// The shell has gathered what it was asked for.
+    /// Advances the running corruption check with the hashes that the driver collected.
     pub(super) fn on_hashes_gathered(&mut self, gathered: GatheredHashes) {
         if gathered.number != self.corruption_checks.request_number {
             return;
@@ -107,7 +111,7 @@ impl Node {
                     .enqueue(self.now, ticket, ReadPurpose::CorruptionCheck);
                 let first = InitialHash {
                     hash: own.hash,
-                    // Where no key is left the hashes of equal members may differ.
+                    // At a revision without live keys, the hashes of healthy members may differ.
                     is_telling: self.view().is_hash_comparable_at(own.hash.hash_revision),
                 };
                 self.corruption_checks.stage = Stage::ReadIndex(first, gathered.peers);
@@ -124,12 +128,12 @@ impl Node {
             (Stage::Compactions(hashes), _) => {
                 self.check_compaction_hashes(hashes, &gathered.peers)
             }
-            // The store could not be hashed: the next time will show.
+            // Hashing the local store failed. The next scheduled check retries.
             _ => {}
         }
     }
 
-    /// The read of a comparison may go on. There is one at a time, and nothing else ends its stage.
+    /// Requests the second local hash once the full check's linearizable read has completed.
     pub(super) fn on_corruption_read_confirmed(&mut self) {
         let stage = std::mem::replace(&mut self.corruption_checks.stage, Stage::Idle);
         if let Stage::ReadIndex(first, peers) = stage {
@@ -138,13 +142,13 @@ impl Node {
         }
     }
 
-    /// The read of a comparison waited for too long.
+    /// Abandons the full check after its linearizable read timed out.
     pub(super) fn abort_corruption_check(&mut self) {
         self.corruption_checks.stage = Stage::Idle;
     }
 
     fn check_compaction_hashes(&mut self, mut hashes: Vec<HashKv>, peers: &[PeerHash]) {
-        let own = hashes.pop().expect("one was asked for");
+        let own = hashes.pop().expect("a compaction hash was requested");
         match compare_compaction(self.config.member, own, peers) {
             CompactionAgreement::All if !peers.is_empty() => {
                 let verified_revision = &mut self.corruption_checks.verified_revision;
@@ -162,7 +166,7 @@ impl Node {
         }
     }
 
-    /// Asks the others for the newest of these.
+    /// Queries the peers for the newest compaction in `hashes`, or ends the check if none is left.
     fn request_compaction_hashes(&mut self, hashes: Vec<HashKv>) {
         let others = self.others();
         match hashes.last() {
@@ -190,13 +194,13 @@ impl Node {
         }
     }
 
-    /// All members but this one, learners too, by id.
+    /// Returns the IDs of all other members, including learners, ascending.
     fn others(&self) -> Vec<MemberId> {
         let members = self.state.membership.members().map(|member| member.id);
         members.filter(|id| *id != self.config.member).collect()
     }
 
-    /// Zero is the whole cluster.
+    /// Proposes a CORRUPT alarm for `member`. ID zero means the whole cluster.
     fn raise_corrupt(&mut self, member: MemberId) {
         let alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate as i32,

@@ -1,16 +1,18 @@
-//! A member that goes on without the others of its cluster, which are lost (`--force-new-cluster`).
+//! `--force-new-cluster`: turns a surviving member into a single-member cluster.
 //!
-//! No other member is left to vote, so the log is told what a vote would have said: conf changes that promote this
-//! member if it only learned, and remove all others, follow the last entry and count as committed. What applies them
-//! cannot tell them from others. They have a term of their own: no entry that the lost members may still hold has it.
+//! Without a quorum to commit anything, conf changes are appended directly to the log and marked as
+//! committed. They promote this member if it is a learner, and remove all other members. They are
+//! applied like any other entry, and use a new term so that they differ from any entry that the
+//! lost members may hold.
 //!
-//! Everything that the log holds is kept. etcd keeps only what the member knows to be committed; but it knows that later
-//! than the leader that answered the client, and the entries in between may be all that is left of acknowledged writes.
-//! The one exception is a change that would remove this very member.
+//! The whole log is kept, whereas etcd keeps only the entries that the member knows to be
+//! committed. A follower learns the commit index after the leader has replied to the client, so the
+//! entries beyond it may be the only copy of acknowledged writes. The exception is an uncommitted
+//! removal of this member, where the log is truncated.
 //!
 //! ```text
-//!   image ... | log ... last |            image ahead of the log:   | log ... | image |
-//!                            | promote? remove remove                              | promote? remove remove
+//!   usually:                  checkpoint | log ... last | promote? remove remove
+//!   checkpoint ahead of log:  log ... | checkpoint | promote? remove remove
 //! ```
 
 use quorate_proto::raftpb::{ConfChangeType, Entry, HardState};
@@ -21,23 +23,24 @@ use crate::boundary::{MembersChange, SnapshotRecord, Write};
 use crate::member::{Membership, conf_change};
 use crate::types::{Index, MemberId, Term};
 
-/// What makes a member a cluster of its own.
+/// The result of forcing a member into a single-member cluster.
 #[derive(Debug, Default)]
 pub struct ForcedNewCluster {
-    /// To be appended to the log, in order, and synced before the member begins; empty if it is alone already.
+    /// The WAL writes to append in order and sync before the member starts. Empty if it is already
+    /// the only member.
     pub writes: Vec<Write>,
     /// The members that are removed.
     pub removed: Vec<MemberId>,
-    /// Entries that were dropped with the change that would have removed this member.
+    /// The number of entries truncated because the first of them would have removed this member.
     pub dropped: usize,
 }
 
 impl Recovered {
-    /// Leaves all other members out of the cluster. A bound on learners of `learners_max` is what the log was applied
-    /// with.
+    /// Removes every member except `own` from the cluster. `learners_max` must be the limit that
+    /// the log was originally applied with.
     ///
     /// # Errors
-    /// If this is no member of the cluster any more, or not yet.
+    /// Fails if `own` has been removed from the cluster or has not joined it yet.
     pub fn force_new_cluster(
         &mut self,
         own: MemberId,
@@ -83,7 +86,8 @@ impl Recovered {
         self.append_committed(members, &[])
     }
 
-    /// The members once all of the log is applied, and how many of its entries can be kept.
+    /// Returns the membership after applying the whole log, and the number of entries to keep.
+    /// Stops at an uncommitted removal of `own`.
     fn membership_at_log_end(&self, own: MemberId, learners_max: usize) -> (Membership, usize) {
         let mut members = self.state.membership.clone();
         for (at, entry) in self.entries.iter().enumerate() {
@@ -96,14 +100,14 @@ impl Recovered {
             if removes_self && entry.index > self.hard_state.commit {
                 return (members, at);
             }
-            // One that does not fit changes nothing, here as in the node.
+            // An invalid conf change is a no-op, as it is in a running node.
             let _ = members.apply(&change, learners_max);
         }
         (members, self.entries.len())
     }
 
-    /// Puts the changes behind everything, as committed. `members` is the membership at the end of
-    /// the log.
+    /// Appends `changes` in a new term and marks them as committed. `members` is the membership at
+    /// the end of the log.
     fn append_committed(&mut self, members: Membership, changes: &[MembersChange]) -> Vec<Write> {
         let last = self.entries.last();
         let last_index = last.map_or(self.snapshot_index, |entry| Index(entry.index));
@@ -114,7 +118,7 @@ impl Recovered {
             ..Write::default()
         };
         if last_index < self.state.index {
-            // The entries that the membership has yet to catch up with are dropped here.
+            // The log is about to be discarded, so adopt the membership that its entries lead to.
             self.state.membership = members;
             self.state.membership_index = None;
             self.state.term = self.state.term.max(Term(last_term));
@@ -147,7 +151,8 @@ impl Recovered {
         vec![begin, end]
     }
 
-    /// The image is ahead of all of the log: etcd applies what is committed before its own disk has it.
+    /// Discards a log that ends before the checkpoint. etcd can leave this state, because it
+    /// applies committed entries before they are in its own WAL.
     fn restart_log_at_checkpoint(&mut self) {
         self.entries.clear();
         self.older.clear();

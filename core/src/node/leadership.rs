@@ -1,4 +1,4 @@
-//! Leadership as a member sees it change, and handing it over.
+//! Tracks leader changes, and handles leadership transfers and the campaign on restart.
 
 use super::Node;
 use crate::boundary::Response;
@@ -6,27 +6,27 @@ use crate::error::RequestError;
 use crate::museum::{self, Bug};
 use crate::types::{MemberId, Term, Ticket, Time};
 
-/// Which member leads, and since when.
+/// This member's view of the cluster's leadership.
 #[derive(Debug)]
 pub(super) struct Leadership {
     pub(super) leader: Option<MemberId>,
-    /// When the present leader was first seen.
+    /// When this member first saw the current leader.
     pub(super) elected_at: Time,
     pub(super) changes: u64,
-    /// The term in which this member, leading, has begun to let leases end.
+    /// The term in which this member, as leader, started expiring leases.
     pub(super) lessor_promoted_term: Option<Term>,
     pub(super) restart_campaign: RestartCampaign,
-    /// Hand-overs under way: (ticket, successor, until when).
+    /// The pending leadership transfers, as (ticket, transferee, deadline).
     pub(super) transfers: Vec<(Ticket, MemberId, Time)>,
 }
 
-/// Whether a member that has just begun asks for votes without waiting for its timeout.
+/// The state of the early campaign, in which a restarted member skips its first election timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RestartCampaign {
-    /// No, or no more: it has seen a leader.
+    /// The early campaign is disabled or finished.
     None,
     Due,
-    /// It has asked; again when a link comes up.
+    /// Pre-votes were requested, and will be requested again when a peer connects.
     Started,
 }
 
@@ -44,9 +44,10 @@ impl Leadership {
 }
 
 impl Node {
-    /// For a member that has just begun: if its last vote was for itself, it most likely led, and asks for votes as soon
-    /// as it reaches the others. A cluster that was down as a whole then does not wait for an election timeout. Only with
-    /// pre-vote, by which this disturbs no leader.
+    /// Makes a restarted member campaign as soon as it reaches its peers, if its last vote was for
+    /// itself. Such a member was probably the leader, so a fully restarted cluster need not wait
+    /// for an election timeout. Has no effect without pre-vote, which protects an existing leader
+    /// from disruption.
     pub fn campaign_on_restart(&mut self) {
         if self.config.pre_vote {
             self.leadership.restart_campaign = RestartCampaign::Due;
@@ -63,13 +64,14 @@ impl Node {
         } else if *restart_campaign == RestartCampaign::Due
             && self.state.index >= self.consensus.committed()
         {
-            // The log is replayed, so that it is known who votes.
+            // The WAL has been replayed, so the set of voters is current.
             *restart_campaign = RestartCampaign::Started;
             self.consensus.start_pre_vote();
         }
     }
 
-    /// Notes a new leader, ends what only a leader does, and answers hand-overs.
+    /// Records a leader change, demotes the lessor after a step-down, and replies to finished or
+    /// expired transfers.
     pub(super) fn update_leadership(&mut self) {
         self.campaign_when_due();
         let leader = self.consensus.leader();
@@ -105,7 +107,8 @@ impl Node {
     pub(super) fn on_transfer(&mut self, ticket: Ticket, target: Option<MemberId>) {
         let me = self.config.member;
         if !self.consensus.is_leader() {
-            // A member that only wants to be rid of leadership has what it wants.
+            // Without a target, the caller only wants this member not to lead, which is already
+            // true.
             let already_follower = Ok(Response::LeaderTransferred(
                 self.consensus.leader().unwrap_or(me),
             ));

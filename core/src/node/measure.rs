@@ -1,7 +1,7 @@
-//! What a member did and how long it took, for metrics: nothing here decides anything.
+//! Counters and apply latencies for metrics. The node's behavior never depends on them.
 //!
-//! The core has no clock. Its driver may lend a node one for durations ([`Node::set_stopwatch`]); without it nothing
-//! is timed, and whatever it shows, no output depends on it.
+//! The core has no clock, so latencies are measured only if the driver supplies one with
+//! [`Node::set_stopwatch`].
 
 use std::time::Duration;
 
@@ -12,42 +12,44 @@ use crate::apply;
 use crate::boundary::Response;
 use crate::mvcc;
 
-/// The upper bounds of [`Counts::lease_ttls`], in seconds: powers of two.
+/// The number of bounded buckets in [`Counts::lease_ttls`]. Their bounds are powers of two, in
+/// seconds.
 pub const LEASE_TTL_BOUNDS: usize = 24;
 
-/// What this process has done as a member; grows only, but for [`Counts::is_compacting`].
+/// A node's counters since startup. All are monotonic, except [`Counts::is_compacting`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The work of the store.
+    /// The store's counters.
     pub store: mvcc::Counts,
     /// Leases granted.
     pub leases_granted: u64,
-    /// Leases revoked, those that ended included.
+    /// Leases revoked, including expired ones.
     pub leases_revoked: u64,
-    /// Leases renewed; by the leader alone.
+    /// Leases renewed while this member was the leader.
     pub leases_renewed: u64,
-    /// Leases whose end this member has proposed as the leader.
+    /// Expired leases whose revocation this member proposed as the leader.
     pub leases_expired: u64,
-    /// Granted leases by their TTL: up to 2^n seconds and more than the bound before, and last those above all.
+    /// A histogram of granted TTLs. Bucket `n` counts TTLs in `(2^(n-1), 2^n]` seconds, and the
+    /// last bucket counts all larger ones.
     pub lease_ttls: [u64; LEASE_TTL_BOUNDS + 1],
     /// The sum of the granted TTLs, in seconds.
     pub lease_ttl_seconds: u64,
-    /// Heartbeats that left more than an interval late, one for each follower.
+    /// Heartbeats sent more than one interval late, counted per follower.
     pub heartbeats_late: u64,
-    /// Compactions that were begun.
+    /// Compactions started.
     pub compactions: u64,
-    /// Whether one is not over.
+    /// Whether a compaction is in progress.
     pub is_compacting: bool,
 }
 
-/// A request that was applied.
+/// The latency sample of one applied request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// How etcd calls it.
+    /// The operation's name in etcd's metrics.
     pub operation: &'static str,
-    /// Whether it was not refused.
+    /// Whether the request succeeded.
     pub succeeded: bool,
-    /// How long it took.
+    /// The time spent applying the request.
     pub took: Duration,
 }
 
@@ -55,20 +57,22 @@ pub struct Applied {
 pub(super) struct NodeMetrics {
     pub(super) counts: Counts,
     stopwatch: Option<fn() -> Duration>,
-    /// The end of the request before, in the same batch: reading the clock costs a tenth of what applying a put does.
+    /// The end time of the previous request in this batch, reused as the next start time. Reading
+    /// the clock costs a tenth as much as applying a put.
     previous_end: Option<Duration>,
     applied: Vec<Applied>,
-    /// Whether the stopwatch is left alone in this batch.
+    /// Whether timing is disabled for the current batch.
     is_untimed: bool,
 }
 
 impl NodeMetrics {
-    /// A batch of requests begins. Those of an earlier process are not timed: they were then.
+    /// Starts a batch of entries. Replayed batches are not timed, because the previous process
+    /// already measured them.
     pub(super) fn begin_batch(&mut self, is_timed: bool) {
         (self.previous_end, self.is_untimed) = (None, !is_timed);
     }
 
-    /// When the next request of the batch begins, if durations are measured.
+    /// Returns the start time of the batch's next request, or `None` if timing is disabled.
     pub(super) fn start_time(&self) -> Option<Duration> {
         self.previous_end.or_else(|| self.now())
     }
@@ -78,7 +82,7 @@ impl NodeMetrics {
         stopwatch.map(|stopwatch| stopwatch())
     }
 
-    /// Notes a request that was applied.
+    /// Updates the counters and latency samples for an applied request.
     pub(super) fn applied(
         &mut self,
         started_at: Option<Duration>,
@@ -104,7 +108,7 @@ impl NodeMetrics {
     }
 
     fn record_lease_grant(&mut self, ttl: i64) {
-        let seconds = u64::try_from(ttl).expect("a granted lease lasts some time");
+        let seconds = u64::try_from(ttl).expect("a granted TTL is not negative");
         let bound = (0..LEASE_TTL_BOUNDS).find(|bound| seconds <= 1 << bound);
         self.counts.leases_granted += 1;
         self.counts.lease_ttls[bound.unwrap_or(LEASE_TTL_BOUNDS)] += 1;
@@ -113,13 +117,13 @@ impl NodeMetrics {
 }
 
 impl Node {
-    /// Lends a clock to measure with; it must never go back. What it measures is to be fetched with
-    /// [`Self::take_applied`] after each flush.
+    /// Sets a monotonic clock for measuring apply latency. The driver must then drain the samples
+    /// with [`Self::take_applied`] after each flush.
     pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
         self.metrics.stopwatch = Some(stopwatch);
     }
 
-    /// What was done so far.
+    /// Returns the node's counters.
     pub fn counts(&self) -> Counts {
         Counts {
             store: self.state.store.counts(),
@@ -128,15 +132,17 @@ impl Node {
         }
     }
 
-    /// The requests that were applied since the last call.
+    /// Drains the latency samples of the requests applied since the last call.
     pub fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {
         self.metrics.applied.drain(..)
     }
 }
 
-/// How etcd calls a request in its metrics; one of a kind that it never applies is `unknown`.
+/// Returns a request's operation name in etcd's metrics, or `unknown` for a kind that etcd never
+/// applies.
 pub(super) fn operation(request: &pb::InternalRaftRequest) -> &'static str {
-    // Nearly all are, and the other fields lie far apart.
+    // Fast path: nearly all requests are puts or transactions, and the other fields are spread over
+    // many cache lines.
     match (&request.put, &request.txn) {
         (Some(_), _) => return "Put",
         (_, Some(_)) => return "Txn",

@@ -1,7 +1,7 @@
-//! Changes of the members: what is checked before one is proposed, and the end of a member that was removed.
+//! Membership changes: etcd's checks before proposing one, and the shutdown of a removed member.
 //!
-//! The checks here are those of the member that was asked, from what it sees of the others; whether a change fits the
-//! members at all is decided when it is applied, the same way everywhere (`crate::member`).
+//! These checks run on the member that received the request, using its own view of its peers.
+//! `crate::member` validates the change again, deterministically, when it is applied.
 
 use std::time::Duration;
 
@@ -16,17 +16,19 @@ use crate::error::RequestError;
 use crate::member::{self, url::Url};
 use crate::types::{Index, MemberId, Ticket};
 
-/// A member counts as connected when its links have been up for this long; etcd's value.
+/// How long a peer must stay connected to count as healthy, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
-/// A learner is ready when it has this much of the leader's log, in hundredths; etcd's value.
+/// The percentage of the leader's log that a learner needs for promotion, as in etcd.
 const READY_PERCENT: u64 = 90;
-/// How long a removed member stays, so that the others hear that its removal is committed; etcd's value.
+/// How long a removed member keeps running so that its peers learn that the removal is committed,
+/// as in etcd.
 const EXIT_DELAY: Duration = Duration::from_secs(1);
-/// Why a member stops that is none any more, in etcd's words. For every other reason it has failed.
+/// The stop reason of a removed member, in etcd's wording. Any other stop reason indicates a
+/// failure.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 impl Node {
-    /// Proposes a change, or refuses it.
+    /// Checks a membership change, then proposes it or replies with the error.
     pub(super) fn on_membership_change(&mut self, ticket: Ticket, change: &MembersChange) {
         if let Err(error) = self.check_change(change) {
             return self.reply(ticket, Err(error));
@@ -36,7 +38,7 @@ impl Node {
             .open(self.now, ticket, Proposal::Change(Bytes::from(payload)));
     }
 
-    /// The links to another member came up or went down.
+    /// Records that a peer connected or disconnected.
     pub(super) fn on_peer_activity(&mut self, member: MemberId, is_active: bool) {
         if is_active {
             self.active_since.entry(member).or_insert(self.now);
@@ -50,7 +52,7 @@ impl Node {
 
     pub(super) fn check_change(&self, change: &MembersChange) -> Result<(), RequestError> {
         if let Err(error) = check_urls(change) {
-            // etcd looks for the member first.
+            // etcd reports an unknown member before it validates the URLs.
             let is_unknown = matches!(change, MembersChange::UpdateUrls { member, .. }
                 if self.state.membership.member(*member).is_none());
             return Err(if is_unknown {
@@ -70,7 +72,8 @@ impl Node {
         }
     }
 
-    /// The new member counts as one that is down.
+    /// Checks that the cluster keeps its quorum after an addition, assuming that the new member is
+    /// down.
     fn check_addition(&self, is_learner: bool) -> Result<(), RequestError> {
         let voters = self.state.membership.voters().count();
         let started = self.started_voters(None);
@@ -97,7 +100,7 @@ impl Node {
         if self.started_voters(Some(id)) < quorum(remaining) {
             return Err(RequestError::MemberNotEnoughStarted);
         }
-        // A member that is down is no part of the quorum that works.
+        // Removing a member that is already down cannot break the active quorum.
         if id != self.config.member && !self.active_since.contains_key(&id) {
             return Ok(());
         }
@@ -124,7 +127,7 @@ impl Node {
         Ok(())
     }
 
-    /// Voters that have published themselves.
+    /// Counts the voters that have published their name, and so have started at least once.
     fn started_voters(&self, except: Option<MemberId>) -> usize {
         let voters = self.state.membership.voters();
         voters
@@ -132,7 +135,8 @@ impl Node {
             .count()
     }
 
-    /// This member, if it votes, and the voters that it has been connected to for long enough.
+    /// Counts the voters that have been connected for `HEALTH_INTERVAL`, including this member if
+    /// it votes.
     fn connected_voters(&self) -> usize {
         let is_connected = |id: MemberId| {
             let since = self.active_since.get(&id);
@@ -144,12 +148,12 @@ impl Node {
             .count()
     }
 
-    /// This member is none any more: from now on it only helps the others to hear of it.
+    /// Schedules the exit of this removed member. Until then it only exchanges Raft messages.
     pub(super) fn schedule_exit(&mut self) {
         self.exit_at.get_or_insert(self.now.after(EXIT_DELAY));
     }
 
-    /// Ends a member that was removed, when it is time.
+    /// Stops a removed member once its exit delay has passed.
     pub(super) fn exit_when_due(&mut self) {
         if !self.stopped && self.exit_at.is_some_and(|end| end <= self.now) {
             self.stopped = true;
@@ -158,7 +162,8 @@ impl Node {
     }
 }
 
-/// An etcd in the cluster would end at every start over a URL that Go cannot read, and so would all the others.
+/// Rejects peer URLs that Go cannot parse, which would make every etcd member in the cluster fail
+/// at startup.
 fn check_urls(change: &MembersChange) -> Result<(), RequestError> {
     let peer_urls = match change {
         MembersChange::Add(member) => &member.peer_urls,

@@ -1,17 +1,18 @@
-//! The node: one member's state machine, from input to output.
+//! The node: one member's sans-IO state machine, which turns inputs into outputs.
 //!
-//! [`Node`] joins consensus, the applied state and the requests that wait. It decides what happens next and in which
-//! order; the parts compute. Nothing leaves before [`Node::flush`], and what leaves is safe to carry out in any tempo.
+//! [`Node`] ties together Raft, the applied state and the pending requests, and decides the order
+//! of all work. Outputs are released only by [`Node::flush`], and stay safe however slowly the
+//! driver executes them.
 //!
 //! ```text
-//!   handle(now, input)* ──► proposals, reads, consensus
-//!   flush(out)          ──► loop: upkeep · propose what is queued · begin a read round · one step of consensus
+//!   handle(now, input)* ──► proposals, reads, Raft
+//!   flush(out)          ──► loop: upkeep · propose · start a ReadIndex round · step Raft
 //!                                 └─ committed entries ─► apply ─► replies
-//!                                 └─ log changes ───────► Write ... Written ─► messages that depended on it
+//!                                 └─ log changes ───────► Write ... Written ─► held messages
 //! ```
 //!
-//! Architecture invariant: time is only what `handle` was told; a stall of the driver is not time (at most one
-//! election timeout of ticks is made up).
+//! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
+//! node catches up on at most one election timeout of ticks.
 
 mod applying;
 mod check;
@@ -67,82 +68,81 @@ use snapshots::{AcceptedState, IncomingSnapshot, OutgoingSnapshot};
 use upkeep::{COMPACT_INTERVAL, Upkeep};
 use waiting::{Proposals, ReadPurpose, Reads};
 
-/// Unanswered proposals and reads of clients; more are refused with `too many requests`.
+/// The limit on pending proposals and reads. Further requests fail with `too many requests`.
 const OPEN_REQUESTS_MAX: usize = 1 << 16;
-/// A read round without an answer for this long is begun anew; etcd's value.
+/// The timeout after which a ReadIndex round is retried, as in etcd.
 const READ_RETRY: Duration = Duration::from_millis(500);
 
 /// One member's state machine.
 #[derive(Debug)]
 pub struct Node {
-    /// Fixed.
     config: Config,
-    /// The Raft group.
     consensus: Consensus,
-    /// What the log has built.
+    /// The replicated state, built by applying the log.
     state: State,
-    /// Proposals without an answer.
+    /// Pending proposals.
     proposals: Proposals,
-    /// Linearizable reads without an answer.
+    /// Pending linearizable reads.
     reads: Reads,
-    /// Renewals without an answer. Each unconfirmed one is among the reads, too.
+    /// Pending lease renewals. An unconfirmed renewal also has an entry in `reads`.
     renewals: Renewals,
-    /// Questions that wait until the state is new enough.
+    /// Queries that wait for the applied state to catch up.
     queries: Queries,
-    /// Physical compactions whose rows are still being removed.
+    /// The replies to physical compactions, held until their rows are removed.
     compactions: Vec<(Ticket, Response)>,
-    /// Leader changes.
+    /// The current leader and any pending leadership transfers.
     leadership: Leadership,
-    /// What the member does by itself.
+    /// The timers and flags for the node's internal proposals.
     upkeep: Upkeep,
-    /// What it does by itself only if an operator wants that.
+    /// The state of the opt-in leader policies, such as automatic learner promotion.
     automation: Automation,
-    /// Checkpoints.
+    /// The checkpoint schedule and the requests that wait for a checkpoint.
     checkpoints: Checkpoints,
-    /// Comparisons of the members' data.
+    /// The state of the periodic corruption checks.
     corruption_checks: CorruptionChecks,
-    /// A snapshot that raft has not seen yet.
+    /// A received snapshot that has not been passed to Raft yet.
     incoming_snapshot: Option<IncomingSnapshot>,
-    /// The state of the snapshot that raft has taken, until the log begins anew.
+    /// The state of a snapshot that Raft has accepted, held until the log is reset.
     accepted_snapshot: Option<Box<AcceptedState>>,
-    /// Snapshots that were sent lately.
+    /// Snapshot transfers that are in progress or recently finished, by receiver.
     outgoing_snapshots: BTreeMap<MemberId, OutgoingSnapshot>,
-    /// Since when the links to other members are up.
+    /// The time at which each connected peer became reachable.
     active_since: BTreeMap<MemberId, Time>,
-    /// When this member ends, once it was removed; until then it serves no client, but tells the others what it knows.
+    /// When this member will exit, if it was removed. Until then it rejects clients but still
+    /// exchanges Raft messages.
     exit_at: Option<Time>,
-    /// Ids of the requests that the node makes itself.
+    /// The ID generator for internal proposals and ReadIndex contexts.
     ids: RequestIds,
-    /// The time of the last input; never goes back.
+    /// The time of the latest input. Never decreases.
     now: Time,
     /// When the next tick is due.
     tick_due: Time,
-    /// What metrics want to know.
     metrics: measure::NodeMetrics,
-    /// What `flush` will hand out.
+    /// The outputs that the next `flush` will return.
     out: Vec<Output>,
-    /// (revision, compact revision) that the watch hubs were last told of.
+    /// The (revision, compact revision) at the last [`Output::StoreAdvanced`].
     announced: (Revision, Revision),
-    /// The lists of members and alarms as clients see them, made once per change.
+    /// The member and alarm lists for [`Status`], cached and rebuilt on each change.
     members: Arc<Vec<pb::Member>>,
     removed: Arc<Vec<MemberId>>,
     alarms: Arc<Vec<pb::AlarmMember>>,
-    /// What the members run, as the shell learned of the others; `None` for one that cannot be reached.
+    /// Each member's server version, as reported by the driver. `None` for an unreachable member.
     member_versions: BTreeMap<u64, Option<MajorMinor>>,
-    /// Entries up to here were in the log before this process began.
+    /// The last index that was already in the log at startup.
     recovered_last: Index,
-    /// Set once: nothing happens any more.
+    /// Whether the node has stopped for good and ignores all input.
     stopped: bool,
 }
 
-/// What a member knows of itself and its cluster, for services, metrics and health.
+/// A member's view of itself and its cluster, for RPCs, metrics and health checks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
     /// The leader, if one is known.
     pub leader: Option<MemberId>,
     /// Whether this member is a learner.
     pub is_learner: bool,
-    /// Whether this member has made its name and client URLs known, which is when it may serve clients.
+    /// Whether this member has published its name and client URLs, after which it may serve
+    /// clients.
     pub is_published: bool,
     /// The current term.
     pub term: Term,
@@ -150,41 +150,43 @@ pub struct Status {
     pub committed: Index,
     /// The applied index.
     pub applied: Index,
-    /// The revision of the store at that index.
+    /// The store's revision at the applied index.
     pub revision: Revision,
-    /// The last entry of the log, with its term.
+    /// The index and term of the last log entry.
     pub last: (Index, Term),
     /// Alarms raised anywhere in the cluster, sorted.
     pub alarms: Arc<Vec<pb::AlarmMember>>,
-    /// All members, sorted by id.
+    /// All members, sorted by ID.
     pub members: Arc<Vec<pb::Member>>,
-    /// Ids that were members once, ascending.
+    /// The IDs of removed members, ascending.
     pub removed: Arc<Vec<MemberId>>,
     /// The cluster version (`X.Y.0`), once decided.
     pub cluster_version: Option<String>,
-    /// The last downgrade that was begun or ended.
+    /// The most recent downgrade, whether in progress or finished.
     pub downgrade: Option<Downgrade>,
-    /// Whether this member's disk holds nothing of the version from which the cluster is going down.
+    /// Whether this member has checkpointed at the downgrade's target version, so that an older
+    /// binary can read its data.
     pub is_ready_for_downgrade: bool,
     /// Bytes counted against the quota.
     pub size_bytes: u64,
     /// Bytes in use after compaction.
     pub size_in_use_bytes: u64,
-    /// Proposals waiting for their answer.
+    /// The number of proposals that await a reply.
     pub proposals_pending: usize,
-    /// Leader changes seen, the first leader included.
+    /// The number of leader changes observed, counting the first leader.
     pub leader_changes: u64,
 }
 
 impl Node {
-    /// A member as it stood when it last stopped, or a new one.
+    /// Creates a node from its recovered or initial state. With pre-vote, the first election
+    /// timeout is shortened.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let mut node = Self::without_tick_advance(config, recovered, now);
         node.shorten_first_election();
         node
     }
 
-    /// The same, which waits for a leader as long at its start as at any other time
+    /// Like [`Self::new`], but waits a full election timeout at startup
     /// (`--initial-election-tick-advance=false`).
     pub fn without_tick_advance(config: Config, recovered: Recovered, now: Time) -> Self {
         let Recovered {
@@ -197,7 +199,8 @@ impl Node {
             is_bootstrap,
             reconciliation,
         } = recovered;
-        // Not the commit index: it reaches the disk later than what it commits.
+        // Use the last index, because the commit index on disk can lag behind the committed
+        // entries.
         let recovered_last = entries
             .last()
             .map_or(snapshot_index, |entry| Index(entry.index));
@@ -208,7 +211,7 @@ impl Node {
             conf_state: state.membership.conf_state(),
             snapshot_index,
             snapshot_term,
-            entries: consensus::entries_in(entries).expect("recovery has looked at every entry"),
+            entries: consensus::entries_in(entries).expect("recovery validated every entry"),
             older,
         };
         let mut node = Self {
@@ -268,7 +271,7 @@ impl Node {
         node
     }
 
-    /// Takes one input. Nothing leaves before [`Node::flush`].
+    /// Handles one input. Any resulting outputs are buffered until [`Node::flush`].
     pub fn handle(&mut self, now: Time, input: Input) {
         self.now = self.now.max(now);
         if self.stopped {
@@ -301,12 +304,13 @@ impl Node {
         self.run_ticks();
     }
 
-    /// Moves everything that may leave now into `out`, in order. Call once per batch of inputs.
+    /// Runs all pending work and appends the outputs to `out`, in order. Call once per batch of
+    /// inputs.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         while !self.stopped {
             self.run_upkeep();
             self.process_incoming_snapshot();
-            // A promotion that waited is proposed at once.
+            // Release reads first, so that a waiting promotion is proposed in this iteration.
             self.release_reads();
             self.propose_queued();
             self.begin_read_round();
@@ -331,12 +335,13 @@ impl Node {
         out.append(&mut self.out);
     }
 
-    /// When to call `handle(Wake)` at the latest: the only timer.
+    /// Returns the time by which the driver must pass [`Input::Wake`]. The node needs no other
+    /// timer.
     pub fn deadline(&self) -> Time {
         if self.stopped {
             return Time::NEVER;
         }
-        // A compaction that waits for a reader is tried again at the next tick: until then it would only spin.
+        // A compaction that is blocked by a reader is retried on the next tick, to avoid spinning.
         if self.state.store.is_compacting() && !self.state.store.is_compaction_blocked() {
             return self.now.after(COMPACT_INTERVAL);
         }
@@ -344,7 +349,7 @@ impl Node {
             Some(started_at) if self.can_confirm_reads() => started_at.after(READ_RETRY),
             _ => Time::NEVER,
         };
-        // Leases that end while nothing can be proposed are seen to at the next tick after that.
+        // While nothing can be proposed, ignore lease expirations. A later tick handles them.
         let leases = if self.can_propose_internal() {
             self.state.lessor.deadline()
         } else {
@@ -357,17 +362,17 @@ impl Node {
             .min(self.exit_at.unwrap_or(Time::NEVER))
     }
 
-    /// A handle to read the store with.
+    /// Returns a read handle for the store.
     pub fn view(&self) -> View {
         self.state.store.view()
     }
 
-    /// A handle for checks of permissions.
+    /// Returns a handle for permission checks.
     pub fn auth(&self) -> AuthView {
         self.state.auth.view()
     }
 
-    /// What the outside may know.
+    /// Returns the member's current status.
     pub fn status(&self) -> Status {
         let me = self.state.membership.member(self.config.member);
         Status {
@@ -402,31 +407,31 @@ impl Node {
         self.consensus.committed()
     }
 
-    /// The index up to which the state has applied the log.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.state.index
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.consensus.is_leader()
     }
 
-    /// Voters and learners, as Raft counts them at this moment.
+    /// The voters and learners in the active Raft configuration.
     pub fn conf_state(&self) -> quorate_proto::raftpb::ConfState {
         self.consensus.conf_state()
     }
 
-    /// The leases that the log has granted and not ended, by id.
+    /// Returns all leases that are granted and not yet revoked, sorted by ID.
     pub fn leases(&self) -> impl Iterator<Item = quorate_proto::leasepb::Lease> + '_ {
         self.state.lessor.export()
     }
 
     fn on_message(&mut self, from: MemberId, message: quorate_proto::raftpb::Message) {
-        // The transport knows the sender; a message that claims another sender is not from a member.
+        // Drop a message whose `from` field differs from the sender that the transport identified.
         if message.from == from.0 && !self.state.membership.is_removed(from) {
             self.record_peer_message(from);
-            // What cannot be understood is dropped, as if the network had lost it.
+            // A malformed message is dropped, as if the network had lost it.
             let _ = self.consensus.receive(message);
         }
     }
@@ -469,7 +474,7 @@ impl Node {
         self.out.push(Output::Reply { ticket, result });
     }
 
-    /// Gives everything that is queued to consensus, as one batch.
+    /// Submits the queued proposals to Raft as one batch.
     fn propose_queued(&mut self) {
         let may_change = !self.consensus.has_pending_change();
         let proposals = self.proposals.queued(may_change);
@@ -478,7 +483,7 @@ impl Node {
         }
     }
 
-    /// Proposes something of this member's own.
+    /// Queues a proposal that originates from this node rather than from a client.
     fn propose_internal(&mut self, request: pb::InternalRaftRequest) {
         let id = self.ids.take();
         let ends_lease = request.lease_revoke.is_some();
@@ -487,7 +492,7 @@ impl Node {
         self.proposals.queue(Ticket(id), Bytes::from(payload));
     }
 
-    /// Confirms leadership for all reads that wait, in one round of heartbeats.
+    /// Starts one ReadIndex round for all waiting reads, if one is due.
     fn begin_read_round(&mut self) {
         let retry_cutoff = self.now.0.checked_sub(nanos(READ_RETRY)).map(Time);
         let term = self.consensus.term();
@@ -503,7 +508,7 @@ impl Node {
         }
     }
 
-    /// Whether there is a leader that answers.
+    /// Whether there is a leader that can serve ReadIndex requests.
     fn can_confirm_reads(&self) -> bool {
         match self.consensus.leader() {
             None => false,
@@ -558,5 +563,5 @@ impl Node {
 }
 
 fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).expect("a short duration")
+    u64::try_from(duration.as_nanos()).expect("the duration fits in u64 nanoseconds")
 }

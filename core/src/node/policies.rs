@@ -1,5 +1,5 @@
-//! What the leader does by itself, as [`crate::policy`] decides it: by the same checks and the same log as what an operator
-//! asks for.
+//! Executes the leader's automatic actions, which [`crate::policy`] decides. They pass the same
+//! checks and use the same log entries as an operator's requests.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,23 +10,23 @@ use crate::member;
 use crate::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
 use crate::types::{Index, MemberId, Ticket};
 
-/// What the policies have seen and done.
+/// The state of the leader policies.
 #[derive(Debug, Default)]
 pub(super) struct Automation {
-    /// None while everything is left to operators.
+    /// `None` if all policies are disabled.
     monitor: Option<PolicyMonitor>,
     decisions: Vec<Decision>,
 }
 
 impl Node {
-    /// Has this member act by itself whenever it leads. A node is made without any policy.
+    /// Sets the policies that this member follows while it is the leader. A new node has none.
     pub fn set_policies(&mut self, policies: Policies) {
         let config = &self.config;
         self.automation.monitor =
             PolicyMonitor::new(policies, config.member, config.tick, config.election_ticks);
     }
 
-    /// The steps that this member has taken by itself since the last call, each with its reason.
+    /// Drains the automatic actions taken since the last call, each with its reason.
     pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
         self.automation.decisions.drain(..)
     }
@@ -37,7 +37,7 @@ impl Node {
         }
     }
 
-    /// A tick has passed.
+    /// Updates the policy monitor for one tick and executes its decision, if any.
     pub(super) fn run_policies(&mut self) {
         let Some(mut monitor) = self.automation.monitor.take() else {
             return;
@@ -67,7 +67,7 @@ impl Node {
         samples.collect()
     }
 
-    /// `false` if it is refused, as it would be to an operator.
+    /// Starts `step`. Returns `false` if the checks that apply to an operator's request reject it.
     fn execute_step(&mut self, step: Step) -> bool {
         let change = match step {
             Step::HandOver(to) => {

@@ -1,10 +1,9 @@
-//! Questions that are answered from the state, once it is new enough: what is left of a lease, which leases there are,
-//! whether a learner may be promoted.
+//! Linearizable queries of the node's state: lease TTL, the lease list and learner promotion.
 //!
-//! What was acknowledged anywhere before a question came must be in its answer. The state may lag behind that even on the
-//! leader, whose own disk may be the last to have an entry that the others have committed. So questions wait among the
-//! reads, under their tickets. Those about leases are answered by a leader that was confirmed after they came, so that
-//! no client hears from a deposed leader how long a lease still lasts that its successor has ended.
+//! A response must reflect every write acknowledged before the query arrived. Even the leader's
+//! state can lag, because its followers may commit an entry before its own disk has it. Queries
+//! therefore wait in the read queue under their tickets. Lease queries also need a ReadIndex round,
+//! so that a deposed leader never reports the TTL of a lease that its successor has revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,22 +15,22 @@ use crate::boundary::{MembersChange, Response};
 use crate::error::RequestError;
 use crate::types::{LeaseId, MemberId, Ticket};
 
-/// What is asked.
+/// A request that is served from the applied state once that has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Query {
-    /// What is left of a lease, with its keys if wanted.
+    /// Returns a lease's remaining TTL, and its keys if `keys` is set.
     TimeToLive { id: LeaseId, keys: bool },
-    /// All leases.
+    /// Lists all leases.
     Leases,
-    /// Whether this learner can be promoted; if so, that is proposed.
+    /// Checks whether a learner can be promoted, and if so proposes the promotion.
     Promotion(MemberId),
 }
 
-/// Questions without an answer, each among the reads.
+/// The pending queries. Each also has an entry in the read queue.
 pub(super) type Queries = BTreeMap<Ticket, Query>;
 
 impl Node {
-    /// Takes a question.
+    /// Queues a query, or rejects it if it needs the leader and this member is not the leader.
     pub(super) fn on_query(&mut self, ticket: Ticket, query: Query) {
         match query {
             Query::TimeToLive { .. } if !self.consensus.is_leader() => {
@@ -40,7 +39,7 @@ impl Node {
             Query::Promotion(_) if !self.consensus.is_leader() => {
                 return self.reply(ticket, Err(RequestError::NotLeader));
             }
-            // A deposed leader cannot promote a learner: no round is needed to know that it leads.
+            // No ReadIndex round is needed, because a deposed leader cannot commit the promotion.
             Query::Promotion(_) => {
                 let committed = self.consensus.committed();
                 self.reads
@@ -54,14 +53,14 @@ impl Node {
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
     }
 
-    /// The state is new enough for the question of this ticket.
+    /// Serves the query for `ticket`, for which the applied state has caught up.
     pub(super) fn on_query_ready(&mut self, ticket: Ticket) {
         let query = self.queries.remove(&ticket);
-        self.serve_query(ticket, query.expect("it waits for its answer"));
+        self.serve_query(ticket, query.expect("a released query is pending"));
     }
 
-    /// While there is no leader that a member could ask, it lists the leases that it knows of, as etcd always does: an
-    /// operator may want to see them then.
+    /// Serves lease listings from local state while there is no leader, so that an operator can
+    /// still see them. etcd always serves them locally.
     pub(super) fn list_leases_without_leader(&mut self) {
         if self.queries.is_empty() || self.consensus.leader().is_some() {
             return;

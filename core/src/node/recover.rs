@@ -1,4 +1,4 @@
-//! From what the disk holds to where a node begins.
+//! Builds a node's initial state, either from its checkpoint and WAL or for a new member.
 
 use quorate_proto::raftpb;
 
@@ -13,7 +13,7 @@ use crate::mvcc::View;
 use crate::request_ids;
 use crate::types::{Index, MemberId, Term};
 
-/// Where a member begins: the state that its checkpoint holds, and the log after it.
+/// A node's initial state: the contents of its checkpoint and the log entries that follow.
 #[derive(Debug)]
 pub struct Recovered {
     pub(super) hard_state: raftpb::HardState,
@@ -22,31 +22,32 @@ pub struct Recovered {
     pub(super) entries: Vec<raftpb::Entry>,
     pub(super) older: Vec<(Index, Term)>,
     pub(super) state: State,
-    /// Whether entries and hard state are new and must be written first.
+    /// Whether the entries and hard state belong to a new cluster and still have to be written to
+    /// the WAL.
     pub(super) is_bootstrap: bool,
     /// Set if the state comes from a file of etcd whose membership had to be verified.
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
-/// What the log on disk holds, as its recovery found it.
+/// The Raft state that WAL recovery found.
 #[derive(Clone, Debug, Default)]
 pub struct LogContents {
     /// The last hard state.
     pub hard_state: raftpb::HardState,
-    /// The last valid snapshot record.
+    /// The index of the last valid snapshot record.
     pub snapshot_index: Index,
-    /// Its term.
+    /// The term of that snapshot record.
     pub snapshot_term: Term,
     /// The entries after that snapshot, without gaps.
     pub entries: Vec<raftpb::Entry>,
-    /// Entries up to the snapshot that the disk still has, as (first index, term) of each run of one term, ascending
-    /// and without gaps up to the snapshot: they can be read back for followers.
+    /// The entries up to the snapshot that the WAL still holds and can serve to followers, as
+    /// (first index, term) for each term. They are ascending and contiguous up to the snapshot.
     pub older: Vec<(Index, Term)>,
 }
 
 impl LogContents {
-    /// Whether the log's owner lost power before the entries that found its cluster were durable: the hard state that
-    /// ends them is missing. Nothing was said to anybody then, and the member is to be founded again, on this log.
+    /// Whether the member crashed before its bootstrap entries were durable, so the hard state that
+    /// follows them is missing. It has sent no messages yet, and can bootstrap again on this WAL.
     pub fn is_incomplete_bootstrap(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
@@ -79,14 +80,16 @@ impl LogContents {
         Ok(())
     }
 
-    /// [`Recovered::request_ids_begin_ms`], which looks at every entry, for who still waits for the image.
+    /// Like [`Recovered::request_ids_begin_ms`], which scans every entry, but usable while the
+    /// checkpoint is still loading.
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
         request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
     }
 }
 
 impl Recovered {
-    /// A member of a new cluster. All its first members begin with the same entries.
+    /// Creates the state of an initial member of a new cluster. All initial members get the same
+    /// entries.
     pub fn fresh(members: &[MemberRecord], lease: lease::Config) -> Self {
         let mut members: Vec<_> = members.to_vec();
         members.sort_unstable_by_key(|member| member.id);
@@ -109,12 +112,13 @@ impl Recovered {
         }
     }
 
-    /// The data that it begins with.
+    /// Returns a read handle for the recovered store.
     pub fn view(&self) -> View {
         self.state.store.view()
     }
 
-    /// What was durable, the entries after the state, and the state: for tools that go on without a node.
+    /// Returns the hard state, the log entries and the applied state, for offline tools that run no
+    /// node.
     pub(crate) fn into_parts(self) -> (raftpb::HardState, Vec<raftpb::Entry>, State) {
         (self.hard_state, self.entries, self.state)
     }
@@ -124,20 +128,21 @@ impl Recovered {
         self.reconciliation.as_ref()
     }
 
-    /// The members that it knows of, by id.
+    /// Returns the members in the recovered state, sorted by ID.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.state.membership.members().cloned().collect()
     }
 
-    /// Where the ids of this member's requests begin if it starts at this wall clock time, for [`RequestIds::new`]: no id
-    /// comes again that is in its log, or was on its way when it ended.
+    /// Returns the start timestamp for [`RequestIds::new`], given the wall clock time. It avoids
+    /// every ID that is in the member's log or was in flight when the member stopped.
     ///
     /// [`RequestIds::new`]: crate::boundary::RequestIds::new
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
         request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
     }
 
-    /// A member that joins a running cluster: it knows nothing, and its leader tells it everything.
+    /// Creates the empty state of a member that joins a running cluster and catches up from the
+    /// leader.
     pub fn joining(lease: lease::Config) -> Self {
         Self {
             hard_state: raftpb::HardState::default(),
@@ -151,7 +156,7 @@ impl Recovered {
         }
     }
 
-    /// A member that was here before. `image` is the content of `snap/db` if there is one.
+    /// Recovers a restarted member. `checkpoint` is the content of `snap/db`, if that exists.
     pub fn from_disk(
         checkpoint: Option<Content>,
         log: LogContents,
@@ -160,7 +165,8 @@ impl Recovered {
         Self::from_files(checkpoint, log, None, lease)
     }
 
-    /// The same with the Raft snapshot that the log continues from, if that was read.
+    /// Like [`Self::from_disk`], with the Raft snapshot that the WAL continues from, if it was
+    /// read.
     pub(crate) fn from_files(
         checkpoint: Option<Content>,
         log: LogContents,
@@ -174,7 +180,7 @@ impl Recovered {
         Self::from_state(state, log, base)
     }
 
-    /// The same with the state of an image that was read before.
+    /// Like [`Self::from_files`], with a state already loaded from the checkpoint.
     pub(crate) fn from_state(
         mut state: State,
         log: LogContents,

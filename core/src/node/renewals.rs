@@ -1,9 +1,10 @@
-//! Renewals of leases: which requests wait for one, and what each still waits for.
+//! Lease renewals, which the leader serves only after a ReadIndex round confirms its leadership.
 //!
-//! Only the leader renews, and only once it has confirmed that it leads: a leader that was deposed without hearing of
-//! it would acknowledge what its successor never knows, and let the client's lease end early (etcd#15247). So a renewal
-//! first rides on a round of heartbeats that began after it came, together with the reads, and then on the log if a
-//! checkpoint or a revocation of its lease is on its way. This file decides nothing about leases; that is the lessor's.
+//! A deposed leader would otherwise acknowledge a renewal that its successor never sees, and the
+//! lease would expire early (etcd#15247). A renewal therefore waits, together with the reads, for a
+//! heartbeat round that started after it arrived. It then also waits for any checkpoint or
+//! revocation of its lease that is in flight. The lessor makes all decisions about the lease
+//! itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,27 +18,27 @@ use crate::lease::Renewal;
 use crate::museum::{self, Bug};
 use crate::types::{LeaseId, Term, Ticket, Time};
 
-/// A renewal without an answer.
+/// A lease renewal that awaits its reply.
 #[derive(Debug)]
 pub(super) struct PendingRenewal {
     lease: LeaseId,
     arrived_at: Time,
-    /// The term in which this member led when it came; its answer is of that term or none.
+    /// The leader's term when the renewal arrived. The renewal can succeed only in that term.
     term: Term,
     stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// A round of heartbeats has yet to tell that this member leads; among the reads under the same ticket.
+    /// Waiting in the read queue, under the same ticket, for a quorum to confirm leadership.
     Unconfirmed,
-    /// This member led after the renewal came.
+    /// Leadership was confirmed after the renewal arrived.
     Confirmed,
-    /// And has asked the log to clear the lease's checkpoint.
+    /// Confirmed, and waiting for the proposal that clears the lease's checkpointed TTL.
     Clearing,
 }
 
-/// Renewals without an answer.
+/// The pending lease renewals.
 pub(super) type Renewals = BTreeMap<Ticket, PendingRenewal>;
 
 impl Node {
@@ -56,13 +57,14 @@ impl Node {
         self.reads.enqueue(self.now, ticket, ReadPurpose::Renewal);
     }
 
-    /// This member led after the renewal of this ticket came.
+    /// Records that a quorum confirmed leadership after the renewal for `ticket` arrived.
     pub(super) fn confirm_renewal(&mut self, ticket: Ticket) {
         let renewal = self.renewals.get_mut(&ticket);
-        renewal.expect("it waits for its confirmation").stage = Stage::Confirmed;
+        renewal.expect("a confirmed renewal is pending").stage = Stage::Confirmed;
     }
 
-    /// Tries each confirmed renewal; those that must wait for the log stay. A deposed leader answers none.
+    /// Attempts each confirmed renewal, and keeps those that must wait for a log entry. After a
+    /// loss of leadership, fails all renewals with `NotLeader`.
     pub(super) fn retry_renewals(&mut self) {
         let (is_leader, term) = (self.state.lessor.is_leader(), self.consensus.term());
         let ready = self.renewals.extract_if(.., |_, renewal| {
@@ -102,7 +104,8 @@ impl Node {
         self.reads.remove(&unconfirmed);
     }
 
-    /// Asks the log to take a note back; again if a newer note came behind that.
+    /// Proposes clearing the lease's checkpointed TTL, and keeps the renewal pending. This repeats
+    /// if a newer checkpoint follows the proposal.
     fn clear_lease_checkpoint(
         &mut self,
         ticket: Ticket,
@@ -119,7 +122,8 @@ impl Node {
             .insert(ticket, PendingRenewal { stage, ..renewal });
     }
 
-    /// Ends the waiting of the confirmed ones that came at or before `start_last`; the others end with the reads.
+    /// Times out the confirmed renewals that arrived at or before `cutoff`. Unconfirmed ones time
+    /// out with the reads.
     pub(super) fn expire_renewals(&mut self, cutoff: Time) {
         let expired = self.renewals.extract_if(.., |_, renewal| {
             renewal.stage != Stage::Unconfirmed && renewal.arrived_at <= cutoff

@@ -1,13 +1,14 @@
-//! Snapshots between members: sending the checkpoint to a follower that is too far behind for the log, and taking the
-//! leader's in the place of everything this member has.
+//! Snapshot transfer: sends the checkpoint to a follower that needs purged entries, and installs a
+//! snapshot from the leader.
 //!
 //! ```text
-//!   SnapshotReceived ─► wait for a checkpoint under way ─► raft takes it ─► the state is the image's
-//!                                          └ or not: Discard           └─► Write{install, record} ─► Written
+//!   SnapshotReceived ─► wait for running checkpoint ─► Raft accepts ─► state replaced
+//!                                    └ Raft ignores: Discard └─► Write{install, record} ─► Written
 //! ```
 //!
-//! The state changes at once, since what it shows is committed in the cluster; what this member says of its disk
-//! waits for the write. Views stay valid: watchers go on in the new history where they were in the old one.
+//! The in-memory state is replaced immediately, because the snapshot holds only committed data. The
+//! acknowledgment waits until the write is durable. Store views stay valid, so watches resume from
+//! their current revision.
 
 use quorate_proto::raftpb;
 
@@ -19,10 +20,11 @@ use crate::boundary::{Output, SnapshotRecord};
 use crate::museum::{self, Bug};
 use crate::types::{Index, MemberId, Term, Time};
 
-/// Entries behind a snapshot are kept for this long after it was sent, for its receiver to go on with; etcd's value.
+/// How long the entries after a snapshot are retained once it is sent, so that the receiver can
+/// catch up from them, as in etcd.
 const WAL_RETENTION_AFTER_SEND: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// A snapshot that raft has not seen yet.
+/// A received snapshot that has not been passed to Raft yet.
 #[derive(Debug)]
 pub(super) struct IncomingSnapshot {
     message: raftpb::Message,
@@ -33,21 +35,21 @@ pub(super) struct IncomingSnapshot {
 #[derive(Debug)]
 pub(super) struct AcceptedState {
     state: State,
-    /// Whether its file has a wrong membership, which `state` corrects.
+    /// Whether the snapshot file has an outdated membership, which `state` corrects.
     is_stale: bool,
 }
 
-/// A snapshot that was sent, or is being sent.
+/// A snapshot transfer that is in progress or recently finished.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OutgoingSnapshot {
-    /// The receiver goes on after this.
+    /// The snapshot's index. The receiver needs the entries after it.
     index: Index,
-    /// When all of it was there.
+    /// When the transfer finished, or `None` while it is in progress.
     finished_at: Option<Time>,
 }
 
 impl Node {
-    /// An image is there. One at a time: a newer one takes the place of one that still waits.
+    /// Validates and queues a received snapshot. It replaces any snapshot that is still queued.
     pub(super) fn on_snapshot(
         &mut self,
         from: MemberId,
@@ -69,7 +71,8 @@ impl Node {
         }
     }
 
-    /// Lets raft decide on the snapshot that waits. A checkpoint under way would later replace what it installs.
+    /// Passes the queued snapshot to Raft. Waits for a running checkpoint, which would otherwise
+    /// overwrite the installed file.
     pub(super) fn process_incoming_snapshot(&mut self) {
         if self.incoming_snapshot.is_none() || self.consensus.is_restoring() {
             return;
@@ -87,8 +90,8 @@ impl Node {
             is_stale,
             ..
         } = *received;
-        // An installation that a crash has cut leaves an image, and so a state, that is ahead of the log. What is older
-        // is of no use then; the same is taken, for the log's sake.
+        // A crash during an installation can leave the state ahead of the log. Discard an older
+        // snapshot, but accept one at the same index, because the log still needs it.
         if state.index < self.state.index {
             return self.out.push(Output::Discard(install));
         }
@@ -98,7 +101,7 @@ impl Node {
         }
     }
 
-    /// The log begins anew after the snapshot, and so does the state.
+    /// Replaces the applied state with the accepted snapshot, after Raft has reset the log.
     pub(super) fn restore(&mut self) {
         let AcceptedState {
             mut state,
@@ -106,12 +109,13 @@ impl Node {
         } = *self
             .accepted_snapshot
             .take()
-            .expect("raft restores what it was given");
+            .expect("Raft only restores a snapshot that was accepted");
         assert!(
             state.index >= self.state.index,
-            "a snapshot never takes the state back"
+            "a snapshot never rolls the state back"
         );
-        // Views belong to the store and to the auth store, which stay; only their content is another.
+        // Replace the contents of the store and the auth store in place, so existing views stay
+        // valid.
         self.state.store.replace(std::mem::take(&mut state.store));
         std::mem::swap(&mut self.state.store, &mut state.store);
         self.replace_auth(&mut state);
@@ -122,10 +126,10 @@ impl Node {
         if is_stale {
             self.make_checkpoint_due();
         }
-        // It is on the disk before this member can lead and send it.
+        // The snapshot will be on disk before this member can become leader and send it.
         self.consensus
             .offer_checkpoint(self.checkpoints.record.as_ref());
-        // They were compactions of a store that is gone; logically they have happened.
+        // The pending compactions are logically complete, because their store was replaced.
         self.reply_to_compactions();
         self.refresh_alarms();
         self.announce_peers();
@@ -137,8 +141,8 @@ impl Node {
         self.checkpoints.bytes_since = u64::MAX;
     }
 
-    /// Users, roles and what the views of them see become the image's. Which logins were revoked in between is not
-    /// known, so that all are.
+    /// Adopts the snapshot's users and roles in place. If they differ, all tokens are invalidated,
+    /// because the skipped entries may have revoked any of them.
     fn replace_auth(&mut self, state: &mut State) {
         if state.auth.rules() != self.state.auth.rules() {
             self.state.auth.replace(state.auth.export());
@@ -147,7 +151,7 @@ impl Node {
         std::mem::swap(&mut self.state.auth, &mut state.auth);
     }
 
-    /// Remembers what leaves, so that the log is kept for its receiver.
+    /// Records each snapshot in the pending outputs, so that the WAL is retained for its receiver.
     pub(super) fn track_outgoing_snapshots(&mut self) {
         for output in &self.out {
             if let Output::SendSnapshot { to, message } = output {
@@ -164,7 +168,7 @@ impl Node {
         }
     }
 
-    /// A snapshot has reached its receiver, or has not.
+    /// Records the result of a snapshot transfer and reports it to Raft.
     pub(super) fn on_snapshot_sent(&mut self, to: MemberId, done: bool) {
         if let Some(outgoing) = self.outgoing_snapshots.get_mut(&to) {
             outgoing.finished_at = Some(self.now);
@@ -175,7 +179,8 @@ impl Node {
         self.consensus.report_snapshot(to, done);
     }
 
-    /// The first entry that must stay when there is a checkpoint at `index`.
+    /// Returns the first index to retain after a checkpoint at `index`, allowing for recent
+    /// snapshot transfers.
     pub(super) fn purge_before(&mut self, index: Index) -> Index {
         let retention = nanos(WAL_RETENTION_AFTER_SEND);
         let (now, is_leader) = (self.now, self.consensus.is_leader());
@@ -193,7 +198,7 @@ impl Node {
     }
 }
 
-/// Whether message and image are of one and the same snapshot.
+/// Whether the index, term and membership in `message` match the received snapshot file.
 fn metadata_matches(message: &raftpb::Message, received: &ReceivedSnapshot) -> bool {
     let Some(snapshot) = &message.snapshot else {
         return false;

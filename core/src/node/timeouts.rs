@@ -1,4 +1,4 @@
-//! Time: the ticks that Raft gets, and the end of each request's patience.
+//! Timers: drives Raft's ticks and times out pending requests.
 
 use super::waiting::{PendingRead, ReadPurpose};
 use super::{Node, nanos};
@@ -7,8 +7,9 @@ use crate::museum::{self, Bug};
 use crate::types::Time;
 
 impl Node {
-    /// Lets time pass for Raft. After a stall at most one election timeout is made up, and leases last longer by the rest:
-    /// their clients could not reach a member that renews.
+    /// Runs the Raft ticks that are due. After a stall, at most one election timeout of ticks is
+    /// run. Leases are extended by the rest of the stall, because their clients could not renew
+    /// them.
     pub(super) fn run_ticks(&mut self) {
         self.count_late_heartbeats();
         let mut budget = self.config.election_ticks;
@@ -27,7 +28,8 @@ impl Node {
         }
     }
 
-    /// A leader's tick is when its heartbeats leave.
+    /// Counts a late heartbeat for each follower if the leader's tick is more than one interval
+    /// overdue.
     fn count_late_heartbeats(&mut self) {
         let is_late = self.tick_due.after(self.config.tick) <= self.now;
         if is_late && self.consensus.is_leader() {
@@ -36,8 +38,9 @@ impl Node {
         }
     }
 
-    /// A new process has heard of no leader for longer than its clock says: it need not wait the whole timeout.
-    /// With pre-vote this disturbs no leader (etcd: `--initial-election-tick-advance`).
+    /// Fast-forwards the election timer at startup, because the member heard from no leader while
+    /// it was down. Pre-vote keeps this from disrupting a leader (etcd's
+    /// `--initial-election-tick-advance`).
     pub(super) fn shorten_first_election(&mut self) {
         if self.config.pre_vote {
             for _ in 1..self.config.election_ticks {
@@ -46,7 +49,7 @@ impl Node {
         }
     }
 
-    /// Answers requests that have waited for too long.
+    /// Fails the requests that have exceeded the request timeout.
     pub(super) fn expire_requests(&mut self) {
         let Some(cutoff) = self.now.0.checked_sub(nanos(self.config.request_timeout)) else {
             return;
@@ -87,7 +90,8 @@ impl Node {
         self.expire_renewals(cutoff);
     }
 
-    /// etcd's rule: a proposal that began while a leader was being lost and replaced failed because of that.
+    /// Chooses the timeout error as etcd does: a proposal that started shortly before the last
+    /// election is blamed on the leader failure.
     fn timeout_error(&self, started: Time) -> RequestError {
         let elected = self.leadership.elected_at;
         let election = self.config.tick * self.config.election_ticks;

@@ -1,4 +1,5 @@
-//! What a member does by itself: its announcement, alarms, the end of leases, compaction in slices.
+//! Background work: publishing member attributes, raising alarms, expiring leases and incremental
+//! compaction.
 
 use std::time::Duration;
 
@@ -11,19 +12,21 @@ use crate::checkpoint::MemberRecord;
 use crate::member::version::major_minor;
 use crate::types::{Ticket, Time};
 
-/// An own proposal that had no effect for this long is made again.
+/// The delay before an internal proposal that had no effect is retried.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
-/// Rows that one flush removes for a compaction: about a millisecond.
+/// The number of rows that one compaction step removes, which takes about a millisecond.
 const COMPACT_ROWS_PER_FLUSH: usize = 2000;
-/// From one such flush to the next if nothing else happens: half of the processor is for other threads.
+/// The interval between compaction steps on an idle node. It leaves half of the CPU to other
+/// threads.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
-/// Leases revoked at most per flush; the lessor paces them.
+/// The maximum number of lease revocations per flush. The lessor also rate-limits them.
 const REVOKES_PER_FLUSH: usize = 500;
 
-/// Before it campaigns, raft-rs copies all entries that are still to be applied: more than these are applied first.
+/// A sole voter delays its campaign while more entries than this are unapplied, because raft-rs
+/// copies all of them when it campaigns.
 const CAMPAIGN_UNAPPLIED_MAX: u64 = 10_000;
 
-/// The member's own proposals.
+/// The flags and retry timers for the node's internal proposals.
 #[derive(Debug)]
 pub(super) struct Upkeep {
     pub(super) is_published: bool,
@@ -46,7 +49,7 @@ impl Upkeep {
 }
 
 impl Node {
-    /// Everything that is due, before a step of consensus.
+    /// Runs all background work that is due. Called before each Raft step.
     pub(super) fn run_upkeep(&mut self) {
         self.update_leadership();
         self.expire_requests();
@@ -74,7 +77,8 @@ impl Node {
         }
     }
 
-    /// Whether what this member proposes by itself has a chance: there is a leader, and it stays.
+    /// Whether an internal proposal can succeed: this member is not removed, a leader is known, and
+    /// no transfer is in progress.
     pub(super) fn can_propose_internal(&self) -> bool {
         self.exit_at.is_none()
             && self.consensus.leader().is_some()
@@ -92,7 +96,8 @@ impl Node {
         }
     }
 
-    /// Makes name and client URLs known; each start does so, until it is seen in the log.
+    /// Proposes this member's name and client URLs after each start, and retries until the entry is
+    /// applied.
     fn publish(&mut self) {
         if self.upkeep.is_published || self.now < self.upkeep.publish_due {
             return;
@@ -130,7 +135,7 @@ impl Node {
         if !self.upkeep.wants_no_space_alarm || self.now < self.upkeep.alarm_due {
             return;
         }
-        // Proposals get lost: it is said until it stands in the log.
+        // Proposals can be lost, so retry until the alarm is applied.
         self.upkeep.alarm_due = self.now.after(PROPOSAL_RETRY);
         let alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate as i32,
@@ -143,7 +148,8 @@ impl Node {
         });
     }
 
-    /// The leader proposes what its clock says about leases; the log decides.
+    /// Proposes revocations of expired leases and any lease checkpoints that are due. They take
+    /// effect only when applied.
     pub(super) fn expire_leases(&mut self) {
         if self.now < self.state.lessor.deadline() {
             return;

@@ -1,6 +1,6 @@
-//! The cluster's version: settled by the leader, taken down when an operator wants to go back to an earlier version.
+//! Cluster version management: the leader proposes version changes and completes downgrades.
 //!
-//! What follows from which versions is decided in [`crate::member::version`].
+//! [`crate::member::version`] holds the rules.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb;
@@ -10,14 +10,16 @@ use crate::apply::ApplyError;
 use crate::member::version::{MajorMinor, major_minor, next_cluster_version};
 use crate::node::upkeep::PROPOSAL_RETRY;
 
-/// How long a leader waits to learn the versions of all members before it settles for the lowest.
+/// How long a new leader waits for all members' versions before it falls back to
+/// `CLUSTER_VERSION_MIN`.
 const PEER_VERSIONS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// The cluster version as long as not every member is known.
+/// The cluster version to use while some member's version is unknown.
 const CLUSTER_VERSION_MIN: MajorMinor = (3, 0);
 
 impl Node {
-    /// The leader proposes another cluster version when one is due, and the end of a downgrade once all members have the
-    /// version that it goes to: until then the cluster can go neither up nor further down.
+    /// Proposes a new cluster version if one is due, or ends a downgrade once all members run its
+    /// target version. Until a downgrade ends, the cluster can neither upgrade nor downgrade
+    /// further.
     pub(super) fn update_cluster_version(&mut self) {
         if self.now < self.upkeep.version_due || !self.consensus.has_committed_in_term() {
             return;
@@ -59,7 +61,7 @@ impl Node {
         }
     }
 
-    /// Whether a downgrade is under way although all members have its version.
+    /// Whether a downgrade is enabled and every member already runs its target version.
     fn is_downgrade_complete(&self) -> bool {
         let target = self.state.downgrade.as_ref().filter(|it| it.enabled);
         let Some(target) = target.and_then(|it| major_minor(&it.target_version)) else {
@@ -68,19 +70,20 @@ impl Node {
         self.versions().all(|version| version == Some(target))
     }
 
-    /// The lowest version of all members; `None` as long as one is not known.
+    /// Returns the lowest version among the members, or `None` if any version is unknown.
     fn lowest_version(&self) -> Option<MajorMinor> {
         let lower = |one: Option<MajorMinor>, other: Option<MajorMinor>| Some(one?.min(other?));
         self.versions().reduce(lower)?
     }
 
-    /// The versions of all members; `None` for one that is not known.
+    /// Returns each member's version, or `None` where it is unknown.
     fn versions(&self) -> impl Iterator<Item = Option<MajorMinor>> + '_ {
         let members = self.state.membership.members();
         members.map(|member| *self.member_versions.get(&member.id.0)?)
     }
 
-    /// Whether the cluster has the version that a downgrade goes to, durably on this member.
+    /// Whether the cluster version equals the downgrade target and this member has checkpointed
+    /// that change.
     pub(super) fn is_ready_for_downgrade(&self) -> bool {
         let target = self.state.downgrade.as_ref().filter(|it| it.enabled);
         let Some(target) = target.and_then(|it| major_minor(&it.target_version)) else {
@@ -94,8 +97,8 @@ impl Node {
                 .is_none_or(|at| at <= checkpoints.last)
     }
 
-    /// Looks at a new cluster version before it is applied. One that is lower than before wants a checkpoint, so that
-    /// what is read at the next start, perhaps by an earlier version, holds nothing of the higher one.
+    /// Validates a new cluster version before it is applied. A lower version triggers a checkpoint,
+    /// so that an older binary finds no data from the newer version at the next start.
     pub(super) fn on_cluster_version(&mut self, version: &str) -> Result<(), ApplyError> {
         let current = self.state.cluster_version.as_deref().and_then(major_minor);
         let next = major_minor(version);

@@ -1,7 +1,7 @@
-//! Requests that wait for their answer: proposals on their way through the log, and reads that wait for the leader's
-//! confirmation and for this member to catch up.
+//! The queues of pending requests: proposals that wait to be applied, and reads batched into
+//! ReadIndex rounds.
 //!
-//! Each open ticket is answered exactly once, at the latest when its time is over.
+//! Every ticket gets exactly one reply, at the latest when it times out.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,19 +10,21 @@ use bytes::Bytes;
 use crate::consensus::Proposal;
 use crate::types::{Index, Term, Ticket, Time};
 
-/// Proposals between their request and their application.
+/// The proposals that have been requested but not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// Not yet given to consensus: there is no leader, or the batch is still filling.
+    /// Proposals not yet submitted to Raft, because there is no leader or the batch is still
+    /// filling.
     queued: VecDeque<(Ticket, Proposal)>,
-    /// All unanswered ones that a client waits for.
+    /// The arrival time of each proposal that a client is waiting for.
     open: BTreeMap<Ticket, Time>,
-    /// The same by age: all have the same patience.
+    /// The client proposals in arrival order, which is also expiry order because all have the same
+    /// timeout.
     by_age: VecDeque<(Time, Ticket)>,
 }
 
 impl Proposals {
-    /// A proposal that a client waits for.
+    /// Queues a client's proposal and tracks it until it is applied or times out.
     pub(super) fn open(&mut self, now: Time, ticket: Ticket, proposal: Proposal) {
         let previous = self.open.insert(ticket, now);
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
@@ -30,18 +32,18 @@ impl Proposals {
         self.queued.push_back((ticket, proposal));
     }
 
-    /// A proposal of this member itself: no client waits.
+    /// Queues an internal proposal, which gets no reply.
     pub(super) fn queue(&mut self, ticket: Ticket, payload: Bytes) {
         self.queued.push_back((ticket, Proposal::Request(payload)));
     }
 
-    /// A change of the members that this member wants itself.
+    /// Queues an internal conf change, which gets no reply.
     pub(super) fn queue_change(&mut self, ticket: Ticket, payload: Bytes) {
         self.queued.push_back((ticket, Proposal::Change(payload)));
     }
 
-    /// Drops what no client waits for. What this member proposed as the leader is not for the next one: a lease that it
-    /// wanted to end may have been renewed there.
+    /// Drops the queued proposals that no client waits for. A former leader must not forward its
+    /// own proposals: the new leader may have renewed a lease that they revoke.
     pub(super) fn drop_internal(&mut self) {
         let open = &self.open;
         self.queued.retain(|(ticket, _)| open.contains_key(ticket));
@@ -51,11 +53,11 @@ impl Proposals {
         self.open.len()
     }
 
-    /// What is queued, in order, for one step of consensus: without changes of the members, or with one at most, since
-    /// Raft drops a second one.
+    /// Returns the next batch to submit, in order. It includes at most one conf change, because
+    /// Raft drops a second one, and none unless `may_change` is set.
     pub(super) fn queued(&self, may_change: bool) -> Vec<Proposal> {
         if self.queued.is_empty() {
-            return Vec::new(); // As it is in most steps.
+            return Vec::new(); // Fast path for the common case.
         }
         let mut changes = usize::from(!may_change);
         let batch = self.queued.iter().filter(|(_, proposal)| {
@@ -66,7 +68,7 @@ impl Proposals {
         batch.map(|(_, proposal)| proposal.clone()).collect()
     }
 
-    /// Consensus has taken what was queued.
+    /// Dequeues the batch that [`Self::queued`] returned, after Raft has accepted it.
     pub(super) fn on_accepted(&mut self, may_change: bool) {
         let mut changes = usize::from(!may_change);
         self.queued.retain(|(_, proposal)| {
@@ -81,12 +83,13 @@ impl Proposals {
         self.open.contains_key(&ticket)
     }
 
-    /// Ends the waiting of a proposal; `false` if none waits.
+    /// Stops tracking a proposal. Returns whether a request was waiting for it.
     pub(super) fn close(&mut self, ticket: Ticket) -> bool {
         self.open.remove(&ticket).is_some()
     }
 
-    /// Ends the waiting of those that came at or before `start_last`: (ticket, when it came).
+    /// Removes the proposals that arrived at or before `cutoff`, and returns their tickets and
+    /// arrival times.
     pub(super) fn expire(&mut self, cutoff: Time) -> Vec<(Ticket, Time)> {
         let mut expired = Vec::new();
         while let Some(&(started, ticket)) = self
@@ -109,7 +112,7 @@ impl Proposals {
         expired
     }
 
-    /// When the oldest proposal came.
+    /// Returns the arrival time of the oldest pending proposal.
     pub(super) fn oldest(&mut self) -> Option<Time> {
         while let Some((started, ticket)) = self.by_age.front() {
             if self.open.contains_key(ticket) {
@@ -125,52 +128,53 @@ fn is_change(proposal: &Proposal) -> bool {
     matches!(proposal, Proposal::Change(_))
 }
 
-/// What goes on once the leader has confirmed that it leads and this member has caught up.
+/// The operation to resume once ReadIndex has completed and this member has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadPurpose {
-    /// A client reads the view.
+    /// A client's linearizable read.
     Read,
-    /// A lease is renewed.
+    /// A lease renewal.
     Renewal,
-    /// The members' data are compared.
+    /// The leader's full corruption check.
     CorruptionCheck,
-    /// A question is answered from the state.
+    /// A lease query or learner promotion.
     Query,
 }
 
-/// Something that waits for a confirmation of leadership.
+/// An operation that waits for ReadIndex to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PendingRead {
     pub(super) ticket: Ticket,
     pub(super) purpose: ReadPurpose,
-    /// When it came.
     arrived_at: Time,
 }
 
-/// Rounds that may be without an answer at a time. Where the way to the leader and back takes longer than that many
-/// retries, the oldest is given up.
+/// The maximum number of unconfirmed ReadIndex rounds. Beyond this, the oldest round is abandoned
+/// and its reads move to the next one.
 const ROUNDS_MAX: usize = 32;
 
-/// A round that confirms leadership, under a context of its own, with the reads that came before it and after the
-/// round before.
+/// One ReadIndex request with a unique context. It holds the reads that arrived since the previous
+/// round started.
 #[derive(Debug)]
 struct ReadRound {
     context: Bytes,
     started_at: Time,
-    /// The leader of a term that is over answers no more.
+    /// The term in which the round started. A round from an earlier term will get no response.
     term: Term,
     reads: Vec<PendingRead>,
 }
 
-/// Linearizable reads. A read that comes while a round is under way waits for the next one, since the confirmation of a
-/// round that began before it proves nothing about it. A round without an answer is followed by another after a while,
-/// but it still counts when its answer comes late: it may have far to go.
+/// Batches linearizable reads into ReadIndex rounds.
+///
+/// A read that arrives during a round waits for the next one, because a round that started earlier
+/// does not prove that the read is current. An unconfirmed round is followed by a retry, but a late
+/// response to it still counts, so reads succeed on high-latency links.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     arrived: Vec<PendingRead>,
-    /// Without an answer, the oldest first.
+    /// The unconfirmed rounds, oldest first.
     rounds: VecDeque<ReadRound>,
-    /// Confirmed: may run once this index is applied.
+    /// Confirmed reads, grouped by the index that must be applied before they run.
     confirmed: Vec<(Index, Vec<PendingRead>)>,
 }
 
@@ -183,7 +187,7 @@ impl Reads {
         });
     }
 
-    /// One that needs no confirmation, only that what this member knows to be committed now is applied.
+    /// Queues a read that skips ReadIndex and waits only until `committed` is applied.
     pub(super) fn await_applied(
         &mut self,
         arrived_at: Time,
@@ -205,8 +209,8 @@ impl Reads {
         self.arrived.len() + in_rounds.sum::<usize>() + confirmed.sum::<usize>()
     }
 
-    /// Whether reads wait for a round to begin: none is under way, or the newest began at or before `began_last` or in
-    /// another term.
+    /// Whether to start a round: either reads are waiting and no round is active, or the newest
+    /// round started at or before `retry_cutoff` or in another term.
     pub(super) fn may_begin(&self, retry_cutoff: Option<Time>, term: Term) -> bool {
         match self.rounds.back() {
             None => !self.arrived.is_empty(),
@@ -216,7 +220,7 @@ impl Reads {
         }
     }
 
-    /// The context of the round under way, which is tried again as it is.
+    /// Injected bug: retries the newest round with its old context, which it returns.
     #[cfg(feature = "museum")]
     pub(super) fn reuse_context(&mut self, now: Time, term: Term) -> Option<Vec<u8>> {
         use crate::museum::{Bug, strikes};
@@ -226,7 +230,7 @@ impl Reads {
         Some(newest.context.to_vec())
     }
 
-    /// All waiting reads become part of a round under a context that was never used before.
+    /// Starts a round for all waiting reads. `context` must never have been used before.
     pub(super) fn begin(&mut self, now: Time, term: Term, context: Bytes) {
         let reads = std::mem::take(&mut self.arrived);
         self.rounds.push_back(ReadRound {
@@ -236,13 +240,16 @@ impl Reads {
             reads,
         });
         if self.rounds.len() > ROUNDS_MAX {
-            let oldest = self.rounds.pop_front().expect("there are many");
+            let oldest = self
+                .rounds
+                .pop_front()
+                .expect("the number of rounds exceeds the limit");
             self.rounds[0].reads.splice(0..0, oldest.reads);
         }
     }
 
-    /// A confirmation: what was asked for before its round began has it. One for a round that was given up, or had an
-    /// answer already, is ignored.
+    /// Confirms the round with this `context` and all earlier rounds. Ignores a round that was
+    /// abandoned or is already confirmed.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
         let position = self
             .rounds
@@ -255,7 +262,7 @@ impl Reads {
         }
     }
 
-    /// The reads that may run when everything up to `applied` is applied.
+    /// Removes and returns the confirmed reads whose read index is at most `applied`.
     pub(super) fn release(&mut self, applied: Index) -> Vec<PendingRead> {
         let mut released = Vec::new();
         self.confirmed.retain_mut(|(index, reads)| {
@@ -268,7 +275,7 @@ impl Reads {
         released
     }
 
-    /// Ends the waiting of those that have their answer from elsewhere.
+    /// Removes reads whose requests have already received a reply.
     pub(super) fn remove(&mut self, tickets: &BTreeSet<Ticket>) {
         if tickets.is_empty() {
             return;
@@ -284,7 +291,7 @@ impl Reads {
         self.drop_empty_rounds();
     }
 
-    /// Ends the waiting of those that came at or before `start_last`.
+    /// Removes and returns the reads that arrived at or before `cutoff`.
     pub(super) fn expire(&mut self, cutoff: Time) -> Vec<PendingRead> {
         let mut expired = Vec::new();
         let mut take_expired = |reads: &mut Vec<PendingRead>| {
@@ -301,19 +308,19 @@ impl Reads {
         expired
     }
 
-    /// A round without waiting reads is not tried again.
+    /// Drops all rounds if none has a waiting read, so that they are not retried.
     fn drop_empty_rounds(&mut self) {
         if self.rounds.iter().all(|round| round.reads.is_empty()) {
             self.rounds.clear();
         }
     }
 
-    /// When the newest round under way began.
+    /// Returns the start time of the newest unconfirmed round.
     pub(super) fn newest_round_start(&self) -> Option<Time> {
         self.rounds.back().map(|round| round.started_at)
     }
 
-    /// When the oldest read came.
+    /// Returns the arrival time of the oldest pending read.
     pub(super) fn oldest(&self) -> Option<Time> {
         let in_rounds = self.rounds.iter().flat_map(|round| &round.reads);
         let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);

@@ -1,18 +1,22 @@
-//! What is done with an image and a data directory while no member works on them: a backup looked at, a member's first
-//! directory made from one, an image written anew without its holes, another storage version.
+//! Offline operations on backups and data directories: status, restore, defragmentation and storage
+//! version migration.
 //!
-//! Nothing here changes an image in place. An image is checked while it is copied, once: one that is no good leaves a
-//! directory that no member starts on, and the caller removes it. What is in the directory already is the caller's
-//! concern.
+//! No operation modifies a `db` file in place. A backup is verified while it is copied. If it is
+//! invalid, the resulting directory cannot be started, and the caller removes it. The caller must
+//! also check for existing data in the target directory.
+//!
+//! A restore writes:
 //!
 //! ```text
-//! restore   member/snap/db, .snap       the backup's state at the index where the new log begins
-//!           <log>/restoring -> <log>    origin | one conf change per member, term 1 | snapshot record behind them
+//! member/snap/db, .snap      the backup's state, at the index where the new WAL starts
+//! <wal>/restoring -> <wal>   metadata | one conf change per member, term 1 | snapshot record
 //! ```
 //!
-//! The log gets its name last: a directory that was restored by half has an image and no log, and no member starts on it.
+//! The WAL is moved into place last. An interrupted restore therefore leaves a `db` file without a
+//! WAL, which a member refuses to start from.
 //!
-//! [`Replay`] applies a log to an image without a node; [`Survivor`] makes a cluster of a member whose quorum is lost.
+//! [`Replay`] applies log entries to a checkpoint without a node. [`Survivor`] builds a new cluster
+//! from a member that has lost its quorum.
 
 mod recovery_check;
 mod replay;
@@ -49,28 +53,28 @@ const META: &[u8] = b"meta";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
 
-/// The term of everything that a restored log begins with.
+/// The term of all entries in a restored WAL.
 const FIRST_TERM: u64 = 1;
 
-/// Why a backup or a directory is refused, or left half done.
+/// The reason that an offline operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// The image is damaged or holds what it must not.
+    /// The `db` file is corrupt or has invalid contents.
     #[error(transparent)]
     Image(#[from] DatabaseError),
-    /// The disk refused.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The new log cannot be written.
+    /// The new WAL cannot be written.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// The [`Overseer`] did not let it end.
+    /// The [`RestoreObserver`] rejected the restore.
     #[error("the backup failed verification")]
     Refused,
-    /// What is on a member's disk cannot be opened.
+    /// The member's data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Log and image do not make a member.
+    /// The WAL and the checkpoint are invalid or inconsistent.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// This version cannot apply an entry.
@@ -79,12 +83,12 @@ pub enum OfflineError {
     /// Entries are missing.
     #[error("gap in the Raft log: found entry {}, expected entry {}", .found.0, .expected.0)]
     Gap {
-        /// The next one.
+        /// The index that should have come next.
         expected: Index,
-        /// What is there.
+        /// The index that was found instead.
         found: Index,
     },
-    /// The directory has never held a member that took part.
+    /// The directory holds no data from a member that has joined a cluster.
     #[error("the data directory has no data from a member that has joined a cluster")]
     NoMember,
     /// The member was removed from its cluster.
@@ -92,22 +96,22 @@ pub enum OfflineError {
     NotAMember(MemberId),
 }
 
-/// What is in an image, at a glance.
+/// A summary of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// CRC-32C of the buckets' names, keys and values, in order.
     pub hash: u32,
     /// The last revision that has a row.
     pub revision: i64,
-    /// Keys that exist at that revision.
+    /// The number of live keys at that revision.
     pub keys: usize,
     /// The bytes in use.
     pub bytes: u64,
-    /// The storage version; empty for an image of etcd 3.5 or older.
+    /// The storage version, which is empty in files from etcd 3.5 or older.
     pub version: String,
 }
 
-/// Looks at all of an image: first at its structure, then at what is in it.
+/// Verifies a snapshot file's checksum and structure, then scans its contents and summarizes them.
 pub fn status(db: Bytes) -> Result<Status, DatabaseError> {
     let db = Database::open(db)?;
     db.verify_checksum()?;
@@ -144,44 +148,46 @@ pub fn status(db: Bytes) -> Result<Status, DatabaseError> {
     Ok(status)
 }
 
-/// A backup whose rows are still to be read.
+/// An opened backup whose key-value rows have not been read yet.
 #[derive(Debug)]
 pub struct Backup {
     image: Bytes,
     loaded: Loaded,
 }
 
-/// What a restored directory is to be.
+/// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct RestorePlan {
     /// The members of the new cluster.
     pub members: Vec<MemberRecord>,
-    /// The one whose directory it is, and the cluster.
+    /// The member and cluster IDs of the restored directory.
     pub own: Metadata,
-    /// Where the log goes.
+    /// The location and segment size of the new WAL.
     pub log: wal::Options,
-    /// Where the new cluster begins, behind the backup's last revision. All before counts as compacted then, so that
-    /// no client goes on from what it knows of revisions that the backup never had.
+    /// If set, the new cluster starts at this revision, above the backup's last one. All earlier
+    /// revisions count as compacted, so clients cannot resume from revisions that the backup lacks.
     pub bumped: Option<Revision>,
 }
 
-/// Follows a restore, and decides whether it may end.
+/// Receives the progress of a restore and approves its completion.
 pub trait RestoreObserver {
-    /// About so many more bytes of the backup were read.
+    /// Reports that about `bytes` more bytes of the backup were read.
     fn on_read(&mut self, bytes: usize);
 
-    /// Whether the directory may become one that a member starts on; asked when all of the backup has been read.
+    /// Returns whether the restore may complete and make the directory startable. Called after the
+    /// whole backup has been read.
     fn may_end(&mut self) -> bool;
 }
 
 impl Backup {
-    /// Reads everything but the rows; an image of ours must be as it was written.
+    /// Loads everything except the key-value rows, and verifies the checksum if Quorate wrote the
+    /// file.
     pub fn open(db: Bytes, observer: &mut impl RestoreObserver) -> Result<Self, DatabaseError> {
         let loaded = checkpoint::load_with_progress(db.clone(), |bytes| observer.on_read(bytes))?;
         Ok(Self { image: db, loaded })
     }
 
-    /// The last revision that has a row. It takes a walk over all of them.
+    /// Returns the last revision that has a row. Scans all rows.
     pub fn revision(&self) -> Result<Revision, DatabaseError> {
         let mut revision = 0;
         for row in checkpoint::load(self.image.clone())?.rows {
@@ -217,12 +223,11 @@ impl Backup {
         Ok(Revision(revision))
     }
 
-    /// Writes the data directory: the state is the backup's, the members are the plan's, and the log knows nothing but
-    /// them.
+    /// Writes a data directory with the backup's data and the plan's members. The new WAL holds
+    /// only the conf changes that add those members.
     ///
     /// # Panics
-    ///
-    /// If the plan has no members.
+    /// Panics if the plan has no members.
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
@@ -248,7 +253,7 @@ fn fingerprint(contents: &Contents, revision: Revision) -> u64 {
     u64::from_be_bytes(*digest.first_chunk().expect("SHA-1 has 20 bytes"))
 }
 
-/// Writes the data directory of a new cluster that begins with these data.
+/// Writes the data directory of a new cluster that starts with `contents` and `rows`.
 fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     mut disk: D,
     mut contents: Contents,
@@ -256,7 +261,10 @@ fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     plan: &RestorePlan,
     observer: &mut impl RestoreObserver,
 ) -> Result<(), OfflineError> {
-    assert!(!plan.members.is_empty(), "a cluster has members");
+    assert!(
+        !plan.members.is_empty(),
+        "the plan must have at least one member"
+    );
     let mut members = plan.members.clone();
     members.sort_unstable_by_key(|member| member.id);
     let index = members.len() as u64;
@@ -271,7 +279,7 @@ fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     if plan.bumped.is_some() {
         contents.scheduled_compact = plan.bumped;
     }
-    // A row without a key: it does nothing but carry the revision.
+    // A row without a key, whose only purpose is to record the bumped revision.
     let revision_marker = plan.bumped.map(|Revision(main)| {
         Ok(Row {
             main,
@@ -296,7 +304,7 @@ fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     write_initial_wal(disk, plan, &members, contents.conf_state)
 }
 
-/// The log of a cluster that begins behind the conf changes that add its members.
+/// Writes a new cluster's WAL: a conf change for each member, followed by a snapshot record.
 fn write_initial_wal<D: Disk + Clone>(
     mut disk: D,
     plan: &RestorePlan,
@@ -306,12 +314,12 @@ fn write_initial_wal<D: Disk + Clone>(
     let directory = &plan.log.directory;
     let (parent, _) = directory.rsplit_once('/').unwrap_or_default();
     disk.make_directory(directory)?;
-    // Inside the WAL directory, which may be a mount point and so cannot be renamed.
+    // Stage inside the WAL directory, which may be a mount point and so cannot be renamed.
     let staging = wal::Options {
         directory: format!("{directory}/{WAL_STAGING}"),
         ..plan.log.clone()
     };
-    // An interrupted recovery may have left some.
+    // Remove any segments left by an interrupted recovery.
     for name in disk.list(&staging.directory)? {
         disk.remove(&format!("{}/{name}", staging.directory))?;
     }
@@ -319,7 +327,7 @@ fn write_initial_wal<D: Disk + Clone>(
     let changes: Vec<_> = members.iter().map(bootstrap_change).collect();
     let entries = apply::bootstrap_entries(&changes);
     let commit = entries.len() as u64;
-    let first = members.first().expect("a cluster has members");
+    let first = members.first().expect("the plan has at least one member");
     let write = |number, entries, hard_state, snapshot| Write {
         number: WriteNumber(number),
         entries,
@@ -355,30 +363,30 @@ fn write_initial_wal<D: Disk + Clone>(
     Ok(disk.sync_directory(parent)?)
 }
 
-/// How long the image was, and is.
+/// The size of the `db` file before and after defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defragmented {
-    /// Bytes before.
+    /// The original size in bytes.
     pub before: u64,
-    /// Bytes now.
+    /// The new size in bytes.
     pub after: u64,
 }
 
-/// Writes the directory's image anew, with nothing between its pages.
+/// Rewrites the directory's `db` file without its free pages.
 pub fn defragment<D: Disk>(disk: &mut D) -> Result<Defragmented, OfflineError> {
     rewrite(disk, |_| {})
 }
 
-/// What an image says of its own form.
+/// The format markers in a `db` file's `meta` bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageFormat {
-    /// `storageVersion`; etcd has it since 3.6.
+    /// The value of `storageVersion`, which etcd writes since 3.6.
     pub storage_version: Option<String>,
-    /// Whether it says the term of the last entry, as etcd does since 3.5.
+    /// Whether the file records the last entry's term, which etcd does since 3.5.
     pub has_term: bool,
 }
 
-/// The form of the directory's image, which need not be one that a member would start on.
+/// Reads the format markers of the directory's `db` file, even if a member could not start from it.
 pub fn storage_format<D: Disk>(disk: &mut D) -> Result<StorageFormat, OfflineError> {
     let db = Database::open(disk.open(DATABASE)?.read()?)?;
     let mut meta = meta(&db)?;
@@ -392,7 +400,7 @@ pub fn storage_format<D: Disk>(disk: &mut D) -> Result<StorageFormat, OfflineErr
     })
 }
 
-/// Writes the directory's image anew with this storage version, or with none.
+/// Rewrites the directory's `db` file with the given storage version, or without one.
 pub fn set_storage_version<D: Disk>(
     disk: &mut D,
     version: Option<&str>,
@@ -439,7 +447,8 @@ pub fn reconcile_membership<D: Disk + Clone>(
     Ok(Some(reconciled.report))
 }
 
-/// Writes the image anew, with the `meta` bucket changed, and puts it in the old one's place.
+/// Copies the `db` file with `change_meta` applied to its `meta` bucket, then atomically replaces
+/// the original.
 fn rewrite<D: Disk>(
     disk: &mut D,
     change_meta: impl FnOnce(&mut BTreeMap<Bytes, Bytes>),
@@ -461,7 +470,7 @@ fn rewrite<D: Disk>(
     Ok(Defragmented { before, after })
 }
 
-/// Durably writes `image` to `file`, with `meta` in place of its `meta` bucket. Returns the length.
+/// Durably writes `db` to `file`, with `meta` in place of its `meta` bucket. Returns the length.
 fn copy_buckets(
     db: &Database,
     meta: &BTreeMap<Bytes, Bytes>,
@@ -516,7 +525,7 @@ fn pairs(
     }))
 }
 
-/// The key of a row; empty for the row that only carries a revision.
+/// Decodes a row's key, which is empty for the row that only records a bumped revision.
 fn key_of(row: &Row) -> Result<Bytes, DatabaseError> {
     let decoded: Result<KeyValue, _> = prost::Message::decode(row.key_value.clone());
     Ok(decoded.map_err(|_| invalid_row_error(row))?.key)

@@ -1,7 +1,9 @@
-//! The safety check of disaster recovery: whether one member's disk may become a new cluster.
+//! The safety check for disaster recovery, which decides whether one member's disk may become a new
+//! cluster.
 //!
-//! A second cluster next to a live one is a split brain, so the check asks for positive evidence
-//! that nothing can be serving. An error or silence is never taken for a dead member.
+//! Starting a second cluster next to a live one causes a split brain, so the check requires
+//! positive evidence that the old cluster cannot be serving. An error or timeout never counts as a
+//! dead member.
 
 use super::DiskSummary;
 use crate::types::{Index, MemberId, Revision, Term};
@@ -28,7 +30,7 @@ pub enum Evidence {
 pub struct PeerStatus {
     /// The server's member and cluster IDs, which need not be the expected ones.
     pub identity: Metadata,
-    /// The leader that it knows.
+    /// The leader that the server reports.
     pub leader: Option<MemberId>,
     /// The term and index of its last log entry.
     pub last: (Term, Index),
@@ -39,7 +41,7 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    /// A status with these fields.
+    /// Creates a status from its fields.
     pub fn new(
         identity: Metadata,
         leader: Option<MemberId>,
@@ -57,11 +59,11 @@ impl PeerStatus {
     }
 }
 
-/// Why recovery must not go ahead.
+/// The reason that recovery is unsafe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The member at whose address another cluster, or another member, is running.
+    /// A different cluster or member, with the given IDs, is running at this member's address.
     Replaced(MemberId, Metadata),
     /// The running voters and this member form a quorum.
     QuorumIntact {
@@ -70,20 +72,21 @@ pub enum Refusal {
         /// The size of a quorum.
         quorum: usize,
     },
-    /// This member leads the cluster.
+    /// The cluster still has a leader, which is the given member.
     HasLeader(MemberId),
-    /// These members run, and their state is unknown.
+    /// These members accept connections but did not report their status.
     Unidentified(Vec<MemberId>),
-    /// This member has a more recent log, which ends at this term and index.
+    /// The given member has a more recent log, which ends at the given term and index.
     NewerLog(MemberId, (Term, Index)),
     /// These members may or may not be running.
     Unreachable(Vec<MemberId>),
 }
 
-/// Decides whether `holding` may become a new cluster, given the evidence about each other member.
+/// Decides whether the disk that `summary` describes may become a new cluster, given the evidence
+/// about each other member.
 ///
 /// # Errors
-/// With the strongest reason against it.
+/// Returns the strongest reason against recovery.
 pub fn check_recovery(
     summary: &DiskSummary,
     others: &[(MemberId, Evidence)],
@@ -110,7 +113,8 @@ pub fn check_recovery(
         return Err(Refusal::QuorumIntact { available, quorum });
     }
 
-    // A learner remembers a dead leader forever, so a known member counts only on its own word.
+    // A learner keeps reporting a dead leader, so a known member counts as leader only if it says
+    // so itself.
     let is_known =
         |id: MemberId| id == summary.own.member || others.iter().any(|(other, _)| *other == id);
     for (id, status) in &running {

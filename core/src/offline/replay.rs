@@ -1,4 +1,4 @@
-//! The state that an image and the log after it make, without a node and without a cluster.
+//! Offline log replay: applies Raft entries to a checkpoint without running a node.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,10 +13,10 @@ use crate::lease::{self, Lessor};
 use crate::mvcc::View;
 use crate::types::{Index, Revision, Term, Time};
 
-/// A quota changes what clients are told, never the state.
+/// Disables the quota, which affects only responses and never the state.
 const NO_QUOTA: i64 = -1;
 
-/// A state, and the entries that are applied to it.
+/// A state machine that applies log entries offline.
 #[derive(Debug)]
 pub struct Replay {
     pub(super) state: State,
@@ -24,11 +24,11 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Begins with an image, or with nothing where the log goes back to its beginning. The bound on learners is the one that
-    /// the log was applied with.
+    /// Starts from a checkpoint, or from an empty state if the log is complete from index 1.
+    /// `learners_max` must be the limit that the log was originally applied with.
     ///
     /// # Errors
-    /// If the image is damaged.
+    /// Fails if the checkpoint is corrupt.
     pub fn begin(
         checkpoint: Option<Content>,
         lease: lease::Config,
@@ -48,7 +48,7 @@ impl Replay {
         }
     }
 
-    /// The last entry that is applied.
+    /// The index of the last applied entry.
     pub fn index(&self) -> Index {
         self.state.index
     }
@@ -58,36 +58,36 @@ impl Replay {
         self.state.store.revision()
     }
 
-    /// Tells apart states of one cluster that clients could tell apart: a hash of the revisions,
-    /// the leases and the auth revision. Elections and restarts do not change it.
+    /// Hashes the revisions, lease IDs and auth revision, to distinguish states of one cluster that
+    /// clients could tell apart. Elections and restarts do not change the hash.
     pub fn fingerprint(&self) -> u64 {
         super::fingerprint(self.state.checkpoint().contents(), self.revision())
     }
 
-    /// What the data count against a quota.
+    /// The store's size as counted against the quota.
     pub fn size_bytes(&self) -> u64 {
         self.state.store.size_bytes()
     }
 
-    /// A reading handle of the store.
+    /// Returns a read handle for the store.
     pub fn view(&self) -> View {
         self.state.store.view()
     }
 
-    /// Revisions up to this one were compacted.
+    /// The store's compact revision.
     pub fn compacted(&self) -> Revision {
         self.state.store.compact_revision()
     }
 
-    /// The members, by id.
+    /// Returns the members, sorted by ID.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.state.membership.members().cloned().collect()
     }
 
-    /// Applies an entry; one that the image holds already is passed over.
+    /// Applies an entry, or skips it if the checkpoint already includes it.
     ///
     /// # Errors
-    /// If entries before it are missing, or this version cannot apply it.
+    /// Fails if earlier entries are missing, or if this version cannot apply the entry.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), OfflineError> {
         let next = self.state.index.next();
         if entry.index < next.0 {
@@ -117,7 +117,8 @@ impl Replay {
                 })?;
                 if let Some(request) = request {
                     let response_mode = ResponseMode::Unwanted;
-                    // What was refused then is refused now.
+                    // A request that failed originally fails the same way here, so ignore its
+                    // result.
                     let _ = self
                         .state
                         .apply(Time::default(), NO_QUOTA, &request, response_mode)?;
@@ -130,7 +131,7 @@ impl Replay {
                 let change = ConfChange::decode(entry.payload()).map_err(|error| {
                     fail(format!("the entry is not a valid conf change: {error}"))
                 })?;
-                // One that does not fit changes nothing, here as in the node.
+                // An invalid conf change is a no-op, as it is in a running node.
                 let _ = self.state.membership.apply(&change, self.learners_max);
             }
             _ => {
@@ -141,14 +142,14 @@ impl Replay {
                 .into());
             }
         }
-        // The rows of an image belong to all of a compaction, or to nothing of it.
+        // Finish any compaction, because a checkpoint must not contain a partial one.
         while self.state.store.is_compacting() {
             self.state.store.compact_step(usize::MAX);
         }
         Ok(())
     }
 
-    /// Applies an entry to the membership only: the store of an etcd can be ahead of its commit
+    /// Applies an entry to the membership only, because etcd's store can be ahead of its commit
     /// index.
     fn catch_up_membership(&mut self, entry: &Entry) {
         let (index, term) = (Index(entry.index), Term(entry.term));
@@ -160,14 +161,13 @@ impl Replay {
         }
     }
 
-    /// Writes the data directory of a new cluster with this state, as a restore of a backup does.
+    /// Writes the data directory of a new cluster with this state, like restoring a backup.
     ///
     /// # Errors
-    /// If the disk refuses, or the overseer.
+    /// Fails on a disk error, or if `observer` rejects the restore.
     ///
     /// # Panics
-    ///
-    /// If the plan has no members.
+    /// Panics if the plan has no members.
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
@@ -178,7 +178,9 @@ impl Replay {
         let rows = job.rows().map(|row| {
             row.map_err(|error| match error {
                 CheckpointError::Disk(error) => OfflineError::Disk(error),
-                CheckpointError::Superseded => unreachable!("nobody else has the store"),
+                CheckpointError::Superseded => {
+                    unreachable!("the replay owns the store exclusively")
+                }
             })
         });
         write_new_cluster(disk, job.contents().clone(), rows, plan, observer)

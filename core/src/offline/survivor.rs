@@ -1,7 +1,8 @@
-//! A member whose cluster has lost its quorum: what its disk holds, and a new cluster made of that.
+//! Disaster recovery after quorum loss: reads a surviving member's disk and builds a new cluster
+//! from it.
 //!
-//! The new cluster has other ids than the old one, and so has its member. Members of the old one that come back are
-//! strangers to it: neither side takes a message of the other.
+//! The new cluster gets new cluster and member IDs, so it and any returning members of the old
+//! cluster reject each other's messages.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +16,27 @@ use crate::replica::{self, Opened};
 use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::{self, Metadata};
 
-/// What the disk of a member holds.
+/// A summary of the Raft state on a member's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSummary {
-    /// The member and its cluster.
+    /// The member and cluster IDs.
     pub own: Metadata,
-    /// The last term that it has taken part in.
+    /// The member's current term.
     pub term: Term,
-    /// The index up to which it knows entries to be committed.
+    /// The member's commit index.
     pub committed: Index,
-    /// The last entry. Those behind the committed ones may have been acknowledged as well.
+    /// The index of the last entry. Entries beyond `committed` may also have been acknowledged.
     pub last: Index,
-    /// Its term. Of two members the one with the later term has more, and with equal terms the one with the higher index.
+    /// The term of the last entry. As in an election, logs are compared by this term first and then
+    /// by index.
     pub last_term: Term,
-    /// The revision that all entries lead to.
+    /// The store's revision after applying all entries.
     pub revision: Revision,
     /// The members of the old cluster.
     pub members: Vec<MemberRecord>,
 }
 
-/// A member that does not run, with all that it knows.
+/// A stopped member's state, recovered from its disk.
 #[derive(Debug)]
 pub struct Survivor {
     summary: DiskSummary,
@@ -44,12 +46,12 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Reads a member's disk as its start would, and applies its log as long as the next entry is `wanted`. A caller
-    /// that wants to lose nothing wants all: entries that the member does not know to be committed may be all that is
-    /// left of acknowledged writes.
+    /// Recovers a member's disk as startup would, then applies entries until `should_apply` returns
+    /// `false`. To avoid data loss, apply all of them: entries beyond the commit index may be the
+    /// only copy of acknowledged writes.
     ///
     /// # Errors
-    /// If there is no member that could start, or one that was removed from its cluster.
+    /// Fails if the disk holds no startable member, or if the member was removed from its cluster.
     pub fn read<D: Disk + Clone>(
         disk: D,
         log: wal::Options,
@@ -75,7 +77,7 @@ impl Survivor {
                 others.extend(replay.members().into_iter().map(|it| (it.id, it)));
             }
             replay.apply(entry)?;
-            // A removal that may never have been committed does not count.
+            // Ignore a removal of this member that may never have been committed.
             if entry.index <= hard_state.commit {
                 latest = record(&replay);
             } else {
@@ -104,17 +106,17 @@ impl Survivor {
         })
     }
 
-    /// What the disk holds.
+    /// Returns the summary of the member's disk.
     pub fn summary(&self) -> &DiskSummary {
         &self.summary
     }
 
-    /// What a backup of it would hold.
+    /// Captures the recovered state, for writing a backup.
     pub fn checkpoint(&self) -> Job {
         self.replay.state.checkpoint()
     }
 
-    /// The member as the old cluster knew it.
+    /// Returns this member's record in the old cluster.
     pub fn own(&self) -> &MemberRecord {
         &self.own
     }
@@ -124,14 +126,14 @@ impl Survivor {
         &self.others
     }
 
-    /// Writes the first data directory of the new cluster into an empty place.
+    /// Writes the new cluster's first data directory to `disk`, which must be empty.
     ///
     /// # Errors
-    /// If the disk refuses.
+    /// Fails on a disk error.
     ///
     /// # Panics
-    ///
-    /// If the plan keeps the id of the cluster or of the member: then the old members could come back.
+    /// Panics if the plan reuses the old cluster ID or an old member ID, which would let old
+    /// members rejoin.
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
@@ -139,11 +141,14 @@ impl Survivor {
         observer: &mut impl RestoreObserver,
     ) -> Result<(), OfflineError> {
         let old = &self.summary;
-        assert_ne!(plan.own.cluster, old.own.cluster, "another cluster");
+        assert_ne!(
+            plan.own.cluster, old.own.cluster,
+            "the plan must use a new cluster ID"
+        );
         let is_known = |id| old.members.iter().any(|member| member.id == id);
         assert!(
             plan.members.iter().all(|member| !is_known(member.id)),
-            "other members"
+            "the plan must use new member IDs"
         );
         self.replay.restore(disk, plan, observer)
     }

@@ -1,13 +1,15 @@
-//! What a leader does for its cluster by itself: it promotes learners, replaces members that are gone, and leaves a slow
-//! disk. Off unless an operator sets [`Policies`].
+//! Automatic cluster management by the leader: learner promotion, dead voter replacement, and
+//! leadership transfer away from a slow disk.
+//!
+//! Everything is disabled unless an operator sets [`Policies`].
 //!
 //! ```text
-//!   each tick: who was heard of, who has which entry ─► Watch ─► what is known of each member ─► decide ─► one step
+//!   each tick: peer messages, match indexes ─► PolicyMonitor ─► member health ─► one step at most
 //! ```
 //!
-//! Time is counted in the leader's own ticks, so that a leader which stood still does not take the others for dead. All
-//! counts begin anew with each leadership. No step is taken while anything is in doubt: a member is healthy, or has been
-//! silent for long enough, or nothing changes.
+//! Time is counted in the leader's own ticks, so a stalled leader does not mistake its peers for
+//! dead. All counters reset when leadership changes. The membership changes only while every voter
+//! is either healthy or has been silent long enough to count as dead.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -15,74 +17,75 @@ use std::time::Duration;
 
 use crate::types::{Index, MemberId};
 
-/// Leadership moves by itself at most once in so many election timeouts, and not before the others' disks have been
-/// watched for as long.
+/// The minimum time between automatic leadership transfers, in election timeouts. A new leader also
+/// observes its peers' disks for this long first.
 const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 30;
-/// So many election timeouts lie between two changes of the members.
+/// The minimum time between automatic membership changes, in election timeouts.
 const CHANGE_COOLDOWN_TIMEOUTS: u64 = 2;
-/// A member is not taken for gone before so many election timeouts: a leader that stood still makes up one of them.
+/// The minimum silence before a member counts as dead, in election timeouts. A stalled leader may
+/// run one timeout's worth of ticks at once.
 const DEAD_TIMEOUTS_MIN: u64 = 3;
-/// A successor's disk was at least so many times as fast.
+/// A transferee's disk must have been at least this many times as fast as the leader's.
 const SPEEDUP_MIN: u64 = 2;
 
-/// What a leader may do by itself, and after which time; zero is never.
+/// The thresholds for the leader's automatic actions. Zero disables an action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// Promote a learner that has kept up for this long.
+    /// Promotes a learner that has been in sync for this long.
     pub promote_learners_after: Duration,
-    /// Have a learner that keeps up take the place of a voter that has been silent for this long.
+    /// Replaces a voter that has been silent for this long with a learner that is in sync.
     pub replace_members_after: Duration,
-    /// Hand over leadership when an entry has waited for the leader's own disk for this long.
+    /// Transfers leadership once an entry has waited this long for the leader's own disk.
     pub leave_slow_disk_after: Duration,
 }
 
-/// One step of a leader.
+/// An automatic action by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A learner becomes a voter.
+    /// Promotes a learner to voter.
     Promote(MemberId),
-    /// A voter that is gone is removed.
+    /// Removes a dead voter.
     Remove(MemberId),
-    /// Another voter is to lead.
+    /// Transfers leadership to another voter.
     HandOver(MemberId),
 }
 
-/// A step that was taken, and why.
+/// An automatic action with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// What is done.
+    /// The action.
     pub step: Step,
-    /// The reason, for the log.
+    /// A human-readable reason, for logging.
     pub reason: String,
 }
 
-/// A member as the leader's log and links show it.
+/// The leader's view of a member at one tick.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberSample {
     pub(crate) id: MemberId,
     pub(crate) is_voter: bool,
-    /// Whether it has ever made itself known.
+    /// Whether the member has ever published its name.
     pub(crate) is_started: bool,
-    /// How much of the log it has on its disk.
+    /// The member's match index: the last entry known to be on its disk.
     pub(crate) matched: Index,
 }
 
-/// What is known of a member, in ticks.
+/// A member's health statistics, measured in ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct MemberHealth {
     is_voter: bool,
     is_started: bool,
-    /// Since it was heard of.
+    /// The ticks since the member's last message.
     silent_ticks: u64,
-    /// How long the oldest entry that it has not stored has been waiting for it.
+    /// The age of the oldest entry that the member has not stored.
     lag_ticks: u64,
-    /// How long it has been healthy without a break.
+    /// How long the member has been continuously healthy.
     healthy_ticks: u64,
-    /// The longest `behind` in this stretch of time and in the one before.
+    /// The maximum of `lag_ticks` in the current and the previous observation period.
     peak_lag: [u64; 2],
 }
 
-/// The policies in ticks.
+/// The thresholds of [`Policies`] and the election timeout, converted to ticks.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     promote: Option<u64>,
@@ -91,22 +94,22 @@ struct Limits {
     election: u64,
 }
 
-/// What a leader has seen since it leads.
+/// Tracks the members' health during one leadership and decides on automatic actions.
 #[derive(Debug)]
 pub(crate) struct PolicyMonitor {
     me: MemberId,
     tick: Duration,
     limits: Limits,
     members: BTreeMap<MemberId, MemberHealth>,
-    /// The end of the log at past ticks, the newest last.
+    /// The leader's last log index at each recent tick, oldest first.
     last_index_history: VecDeque<Index>,
-    /// Ticks since this leadership began, and since its last step.
+    /// The ticks since this member became leader.
     leader_ticks: u64,
     ticks_since_step: u64,
 }
 
 impl PolicyMonitor {
-    /// `None` if nothing is to be done by itself.
+    /// Creates a monitor, or returns `None` if all policies are disabled.
     pub(crate) fn new(
         policies: Policies,
         me: MemberId,
@@ -141,21 +144,21 @@ impl PolicyMonitor {
         })
     }
 
-    /// This member does not lead: what it knew is void.
+    /// Discards all statistics. Called while this member is not the leader.
     pub(crate) fn reset(&mut self) {
         self.members.clear();
         self.last_index_history.clear();
         (self.leader_ticks, self.ticks_since_step) = (0, 0);
     }
 
-    /// A message of another member came.
+    /// Records that a message arrived from a peer.
     pub(crate) fn on_message(&mut self, from: MemberId) {
         if let Some(health) = self.members.get_mut(&from) {
             health.silent_ticks = 0;
         }
     }
 
-    /// Another tick as leader, whose log ends at `last`.
+    /// Updates every member's health for one tick. `last` is the leader's last log index.
     pub(crate) fn on_tick(&mut self, last: Index, members: &[MemberSample]) {
         let Limits {
             election, transfer, ..
@@ -163,7 +166,7 @@ impl PolicyMonitor {
         self.leader_ticks += 1;
         self.ticks_since_step += 1;
         self.last_index_history.push_back(last);
-        // Nobody asks how much longer an entry has been waiting.
+        // Keep only enough history to measure the largest lag that any threshold needs.
         let window = (2 * election).max(transfer.unwrap_or(0).saturating_mul(SPEEDUP_MIN));
         while self.last_index_history.len() as u64 > window.saturating_add(2) {
             self.last_index_history.pop_front();
@@ -183,7 +186,7 @@ impl PolicyMonitor {
             health.is_started = sample.is_started;
             health.silent_ticks += u64::from(sample.id != self.me);
             health.lag_ticks = lag_ticks;
-            // One that has not begun yet has kept up with nothing.
+            // A member that has never started cannot be in sync.
             health.healthy_ticks = if health.is_started && health.is_healthy(election) {
                 health.healthy_ticks + 1
             } else {
@@ -196,7 +199,7 @@ impl PolicyMonitor {
         }
     }
 
-    /// What is to be done now, if anything.
+    /// Returns the action to take now, if any.
     pub(crate) fn decide(&self) -> Option<Decision> {
         let step = self.successor().map(Step::HandOver);
         let step = step.or_else(|| self.membership_change())?;
@@ -204,12 +207,14 @@ impl PolicyMonitor {
         Some(Decision { step, reason })
     }
 
-    /// A step is taken: the next one comes when its effects can be seen.
+    /// Starts the cooldown after an action, so that its effects are visible before the next
+    /// decision.
     pub(crate) fn on_step(&mut self) {
         self.ticks_since_step = 0;
     }
 
-    /// Who should lead instead, since an entry waits for this member's disk.
+    /// Returns a voter to transfer leadership to, if the leader's disk is slow and that voter's is
+    /// faster.
     fn successor(&self) -> Option<MemberId> {
         let (transfer, election) = (self.limits.transfer?, self.limits.election);
         let cooldown = TRANSFER_COOLDOWN_TIMEOUTS * election;
@@ -230,8 +235,9 @@ impl PolicyMonitor {
         best.map(|(id, _)| *id)
     }
 
-    /// The next change of the members: a voter that is gone makes an even number odd when it leaves, and an odd one even
-    /// when a learner comes first. So there are never fewer that work than before.
+    /// Returns the next membership change. With an even number of voters, a dead voter is removed
+    /// first; with an odd number, a learner is promoted first. Neither step reduces the number of
+    /// healthy voters.
     fn membership_change(&self) -> Option<Step> {
         let election = self.limits.election;
         if self.ticks_since_step < CHANGE_COOLDOWN_TIMEOUTS * election {
@@ -249,7 +255,7 @@ impl PolicyMonitor {
         if !unhealthy.iter().all(|(_, health)| is_dead(health)) {
             return None;
         }
-        // Who has been away for the longest is the least likely to come back.
+        // The voter that has been silent the longest is the least likely to return.
         let dead = unhealthy
             .iter()
             .max_by_key(|(id, health)| (health.silent_ticks, *id));

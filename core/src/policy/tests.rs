@@ -1,4 +1,4 @@
-//! Leaders that see members come, fall behind, fall silent and come back.
+//! Tests of the leader policies with members that join, lag, go silent and return.
 
 use super::*;
 
@@ -6,11 +6,11 @@ const TICK: Duration = Duration::from_millis(100);
 const ELECTION: u32 = 10;
 const COOLDOWN: u64 = TRANSFER_COOLDOWN_TIMEOUTS * ELECTION as u64;
 
-/// A leader, member 1, to whose log each tick adds an entry.
+/// A model leader (member 1) that appends one entry per tick.
 struct Leader {
     monitor: PolicyMonitor,
     last: u64,
-    /// Voters, and what they do.
+    /// Each member's simulated behavior, by ID.
     members: BTreeMap<u64, Behavior>,
     steps: Vec<Step>,
 }
@@ -19,7 +19,7 @@ struct Leader {
 struct Behavior {
     is_voter: bool,
     is_silent: bool,
-    /// Entries that it has not stored yet.
+    /// The number of entries by which the member lags.
     missing_entries: u64,
 }
 
@@ -36,8 +36,7 @@ const LEARNER: Behavior = Behavior {
 impl Leader {
     fn new(voters: u64, policies: Policies) -> Self {
         Self {
-            monitor: PolicyMonitor::new(policies, MemberId(1), TICK, ELECTION)
-                .expect("a policy is on"),
+            monitor: PolicyMonitor::new(policies, MemberId(1), TICK, ELECTION).unwrap(),
             last: 1000,
             members: (1..=voters).map(|id| (id, HEALTHY)).collect(),
             steps: Vec::new(),
@@ -48,7 +47,7 @@ impl Leader {
         self.members.insert(id, behavior);
     }
 
-    /// So many ticks, in which steps are carried out; gives those steps.
+    /// Runs `ticks` ticks, executes the decided steps and returns them.
     fn run(&mut self, ticks: u64) -> Vec<Step> {
         for _ in 0..ticks {
             self.last += 1;
@@ -76,7 +75,7 @@ impl Leader {
             self.monitor.on_step();
             self.steps.push(step);
             match step {
-                Step::Promote(id) => self.members.get_mut(&id.0).expect("known").is_voter = true,
+                Step::Promote(id) => self.members.get_mut(&id.0).unwrap().is_voter = true,
                 Step::Remove(id) => drop(self.members.remove(&id.0)),
                 Step::HandOver(_) => {}
             }
@@ -121,7 +120,7 @@ fn learner_is_promoted_after_staying_in_sync() {
             ..LEARNER
         },
     );
-    assert_eq!(leader.run(1000), [], "it is behind");
+    assert_eq!(leader.run(1000), [], "the learner lags");
     leader.set(4, LEARNER);
     assert_eq!(leader.run(49), []);
     leader.set(
@@ -133,7 +132,7 @@ fn learner_is_promoted_after_staying_in_sync() {
     );
     leader.run(u64::from(ELECTION) + 1);
     leader.set(4, LEARNER);
-    assert_eq!(leader.run(49), [], "the time begins anew");
+    assert_eq!(leader.run(49), [], "the in-sync timer restarts");
     assert_eq!(leader.run(5), [Step::Promote(MemberId(4))]);
 }
 
@@ -167,7 +166,7 @@ fn learner_replaces_a_dead_voter() {
             ..HEALTHY
         },
     );
-    assert_eq!(leader.run(2000), [], "there is nobody to take its place");
+    assert_eq!(leader.run(2000), [], "no learner can replace the voter");
     leader.set(4, LEARNER);
     assert_eq!(
         leader.run(100),
@@ -203,15 +202,15 @@ fn removal_requires_a_quorum_margin_and_no_suspect_voter() {
     let mut leader = Leader::new(4, replacing());
     leader.set(3, dead);
     leader.set(4, dead);
-    assert_eq!(leader.run(5000), [], "two of four are no quorum");
+    assert_eq!(leader.run(5000), [], "two of four voters are not a quorum");
     let mut leader = Leader::new(6, replacing());
     leader.set(6, dead);
     leader.run(500);
     leader.set(5, dead);
-    assert_eq!(leader.run(500), [], "5 may come back");
+    assert_eq!(leader.run(500), [], "member 5 may still return");
     let longest = Step::Remove(MemberId(6));
     assert_eq!(leader.run(500), [longest]);
-    assert_eq!(leader.run(5000), [], "five are left, one of them gone");
+    assert_eq!(leader.run(5000), [], "five voters remain, one of them dead");
 }
 
 #[test]
@@ -234,7 +233,7 @@ fn leadership_moves_to_a_faster_disk_with_a_cooldown() {
     assert_eq!(
         leader.run(COOLDOWN - 1),
         [],
-        "it does not know the others yet"
+        "the leader has not observed its peers long enough"
     );
     assert_eq!(leader.run(COOLDOWN), [Step::HandOver(MemberId(3))]);
     leader.set(
@@ -244,10 +243,14 @@ fn leadership_moves_to_a_faster_disk_with_a_cooldown() {
             ..HEALTHY
         },
     );
-    assert_eq!(leader.run(3 * COOLDOWN), [], "all are slow");
+    assert_eq!(leader.run(3 * COOLDOWN), [], "all disks are slow");
     leader.monitor.reset();
     leader.set(3, HEALTHY);
-    assert_eq!(leader.run(COOLDOWN - 1), [], "another leadership");
+    assert_eq!(
+        leader.run(COOLDOWN - 1),
+        [],
+        "a new leadership restarts the cooldown"
+    );
 }
 
 #[test]
@@ -269,7 +272,7 @@ fn stalled_leader_does_not_declare_peers_dead() {
             },
         );
     }
-    // What it makes up, before the others are heard one after the other.
+    // The leader catches up on its missed ticks before it hears from its peers, one by one.
     assert_eq!(leader.run(u64::from(ELECTION)), []);
     for id in 2..=4 {
         leader.set(id, HEALTHY);

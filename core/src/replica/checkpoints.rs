@@ -1,5 +1,4 @@
-//! The images of a member, for threads beside that of the log: writing one takes long, and so does reading one that another
-//! member has sent.
+//! Slow checkpoint and snapshot operations, which drivers run outside the WAL thread.
 
 use bytes::Bytes;
 use quorate_proto::raftpb::Message;
@@ -11,8 +10,9 @@ use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
 use crate::types::{Index, Term};
 
-/// Writes a checkpoint, and returns the answer for the node with it. The node then has the checkpoint recorded in the log,
-/// and the log purged. After a failure the log still holds everything: the member goes on, and tries again later.
+/// Writes a checkpoint. Returns the result and the input for the node, which then records the
+/// checkpoint and purges the WAL. A failure is not fatal: the WAL is still complete, and the node
+/// retries later.
 pub fn write_checkpoint<D: Disk>(
     disk: &mut D,
     job: Job,
@@ -22,8 +22,8 @@ pub fn write_checkpoint<D: Disk>(
     (written, Input::Checkpointed { index, done })
 }
 
-/// Opens the image that is sent with a snapshot's message, and adds the membership to the message. A later checkpoint
-/// replaces the file's name, not its content.
+/// Opens the checkpoint to send with a snapshot message, and adds the membership to the message.
+/// The returned bytes stay valid if a later checkpoint replaces the file.
 pub fn snapshot_to_send<D: Disk>(disk: &mut D, message: &mut Message) -> Result<Bytes, DiskError> {
     let snapshot = message.snapshot.get_or_insert_default();
     let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
@@ -32,7 +32,7 @@ pub fn snapshot_to_send<D: Disk>(disk: &mut D, message: &mut Message) -> Result<
     Ok(snapshot_file)
 }
 
-/// Reads an image that has arrived, and removes it if it cannot be read.
+/// Loads a received snapshot file, and deletes it if it is invalid.
 pub fn load_received_snapshot<D: Disk>(
     disk: &mut D,
     (path, content): (String, Content),
@@ -41,7 +41,7 @@ pub fn load_received_snapshot<D: Disk>(
     match ReceivedSnapshot::load(path.clone(), content, lease) {
         Ok(snapshot_file) => Ok(Box::new(snapshot_file)),
         Err(error) => {
-            // What cannot be removed now is removed at the next start.
+            // If the deletion fails, the next startup retries it.
             let _ = checkpoint::remove_received(disk, &path);
             Err(error)
         }

@@ -1,10 +1,11 @@
-//! A disk that reads another one and discards every write, to run recovery without its repairs.
+//! A dry-run disk that reads from another disk and discards all writes, so recovery can run without
+//! modifying files.
 
 use bytes::Bytes;
 
 use crate::disk::{Content, Disk, DiskError, DiskFile};
 
-/// The reading half of a [`Disk`].
+/// The read-only subset of [`Disk`].
 pub trait ReadDisk {
     /// The sorted names in `directory`.
     fn names(&self, directory: &str) -> Result<Vec<String>, DiskError>;
@@ -23,17 +24,17 @@ impl<D: Disk> ReadDisk for D {
     }
 }
 
-/// Discards all changes, such as the repair of a torn WAL tail. WAL recovery reads only the part of
-/// a segment that it found intact, so it never misses them.
+/// A [`Disk`] that discards all changes, such as the repair of a torn WAL tail. This is safe for
+/// WAL recovery, which reads only the intact part of each segment.
 #[derive(Debug)]
 pub struct DryRun<D>(D);
 
-/// A file of a [`DryRun`]. One that was created stays empty.
+/// A file on a [`DryRun`] disk. A newly created file stays empty.
 #[derive(Debug)]
 pub struct DryRunFile(Content);
 
 impl<D> DryRun<D> {
-    /// Reads from `disk`.
+    /// Creates a dry-run disk that reads from `disk`.
     pub fn new(disk: D) -> Self {
         Self(disk)
     }

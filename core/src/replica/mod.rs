@@ -1,20 +1,19 @@
-//! The disk of one member: opening it, appending, syncing, purging, installing snapshots, and answering after the sync.
+//! A member's durable storage: WAL appends with group commit, purges and snapshot installation.
 //!
-//! This module owns a member's log and images, and the order in which they change. The driver of a member (the server's
-//! threads, the simulator, the embedded cluster) passes it the [`Work`] that the node asks for and takes the answers back
-//! to the node. The driver decides when a step runs and what a failure means for its process, never the order of steps.
+//! This module owns the WAL and the checkpoint files, and the order of all changes to them. A
+//! driver (the server, the simulator or the embedded cluster) passes in the [`Work`] that the node
+//! requests and returns the results to the node. The driver decides when each step runs and how to
+//! handle a failure, but never the order of the steps.
 //!
 //! ```text
-//!   open      directories | log, torn tail cut | left-over snapshots settled | image      ► Empty, Begun or Ready
-//!
-//!   append    install a received image | append | ... | write to the file                  a power loss may take it
-//!   finish    sync | Written | purge | old entries | remove unwanted images                durable, then answered
-//!
-//!   images    write db.tmp, sync, rename ► Checkpointed ► the node's snapshot record ► purge
+//!   open        directories | recover WAL | finish interrupted install | read checkpoint
+//!   append      install snapshot | append | ... | write to the file            not yet durable
+//!   finish      fsync | Written | purge | read entries | discard snapshots     durable
+//!   checkpoint  write db.tmp, fsync, rename ► Checkpointed ► snapshot record ► purge
 //! ```
 //!
-//! A failure is final: after a failed write or sync nothing is known of the files, and every later call returns the same
-//! error. What is written and when a checkpoint is due is decided by the node.
+//! Failures are permanent: after a failed write or fsync the state of the files is unknown, and
+//! every later call returns the same error. The node decides what to write and when to checkpoint.
 
 mod checkpoints;
 mod dry_run;
@@ -46,85 +45,90 @@ use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
 use crate::types::{Index, WriteNumber};
 use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};
 
-/// Segments that are kept although a checkpoint covers them: a follower that was away for a moment goes on from them. A
-/// restart reads and checks all that is there, so there are few.
+/// The number of WAL segments to retain although a checkpoint covers them, so that a briefly absent
+/// follower can catch up. It is small because startup reads and verifies every segment.
 const EXTRA_SEGMENTS_RETAINED: usize = 1;
 
-/// A request of the node to its disk. The order of requests matters.
+/// A disk operation for a [`Replica`]. The order of operations matters.
 #[derive(Debug)]
 pub enum Work {
-    /// Append, and install what comes with it; then [`Input::Written`].
+    /// Appends to the WAL, first installing any attached snapshot. Produces [`Input::Written`].
     Append(Write),
-    /// Read old entries; then [`Input::EntriesRead`].
+    /// Reads entries from the WAL. Produces [`Input::EntriesRead`].
     Read {
-        /// The first wanted.
+        /// The index of the first entry to read.
         first: Index,
-        /// The last wanted.
+        /// The index of the last entry to read.
         last: Index,
-        /// Enough when reached.
+        /// A soft limit on the total size of the entries.
         bytes_max: u64,
     },
-    /// Remove a received image that is not wanted.
+    /// Deletes a received snapshot file that will not be installed.
     Discard(Install),
-    /// Read old entries for somebody else than the node, who finds them in [`Batch::copied`].
+    /// Reads entries for a consumer other than the node, such as a backup. The result goes to
+    /// [`Batch::copied`].
     Copy {
-        /// The first wanted.
+        /// The index of the first entry to read.
         first: Index,
-        /// The last wanted.
+        /// The index of the last entry to read.
         last: Index,
-        /// Enough when reached.
+        /// A soft limit on the total size of the entries.
         bytes_max: u64,
     },
 }
 
-/// Entries of the log, from `first` on and without gaps; none if the log does not hold that one.
+/// The result of a [`Work::Copy`].
 #[derive(Clone, Debug)]
 pub struct Copied {
-    /// What was asked for.
+    /// The first requested index.
     pub first: Index,
-    /// What is there. A log that cannot be read is no reason to stop: nothing depends on this.
+    /// Contiguous entries starting at `first`, or none if the WAL lacks that index. A read error
+    /// here does not stop the member.
     pub entries: Result<Vec<Entry>, WalError>,
 }
 
-/// The progress of a batch. It is valid after a failure, too: everything in it has happened.
+/// The progress of a batch of work. After a failure, it still describes the steps that completed.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// The images that were put in their place, by applied index.
+    /// The applied indexes of the snapshots that were installed.
     pub installed: Vec<Index>,
-    /// Writes that were appended.
+    /// The number of writes appended.
     pub writes: u64,
-    /// Whether they are synced before they are answered.
+    /// Whether the batch needs an fsync before it is acknowledged.
     pub must_sync: bool,
-    /// Entries before this index are not needed any more.
+    /// Entries before this index may be purged.
     pub purge_before: Option<Index>,
-    /// Segments that the log has left for that.
+    /// The number of WAL segments purged or handed to the driver for removal.
     pub purged: usize,
-    /// Why an unwanted image is still there. It is removed at the next start.
+    /// The error from deleting a discarded snapshot file, if any. The next startup deletes the
+    /// file.
     pub left: Option<DiskError>,
-    /// The answers to [`Work::Copy`].
+    /// The results of [`Work::Copy`] operations.
     pub copied: Vec<Copied>,
-    /// The time that the write to the file took, if there is a stopwatch.
+    /// The latency of the file write, or zero without a stopwatch.
     pub write_took: Duration,
-    /// The time that the sync took.
+    /// The latency of the fsync.
     pub sync_took: Duration,
-    /// The last write, until it is answered.
+    /// The number of the batch's last write, until it is acknowledged.
     last: Option<WriteNumber>,
 }
 
-/// A member's log and images, open. A batch of work goes through [`Replica::append`], then [`Replica::finish`].
+/// A member's open WAL and checkpoint directory. Each batch of work goes through
+/// [`Replica::append`], then [`Replica::finish`].
 pub struct Replica<D: Disk> {
-    /// Where received images are put in their place.
+    /// The disk handle for installing and discarding received snapshots.
     disk: D,
     metadata: Metadata,
     wal: Wal<D>,
     /// The Raft snapshot that the WAL continued from when it was opened, if recovery needs it.
     base: Option<BaseSnapshot>,
     batch: Batch,
-    /// Old entries to read and images to remove for this batch; empty between batches.
+    /// The node's WAL reads in the current batch, as (first, last, size limit). Empty between
+    /// batches.
     reads: Vec<(Index, Index, u64)>,
     copies: Vec<(Index, Index, u64)>,
     discards: Vec<Install>,
-    /// Whether the driver removes what the log does not need any more, and what that is.
+    /// Whether purged segments are left in `purge` for the driver to remove.
     defers_purges: bool,
     purge: Option<Purge<D::File>>,
     stopwatch: fn() -> Duration,
@@ -147,38 +151,39 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// The member and its cluster.
+    /// Returns the member and cluster IDs.
     pub fn metadata(&self) -> Metadata {
         self.metadata
     }
 
-    /// The location and segment size of its WAL.
+    /// Returns the location and segment size of the WAL.
     pub fn wal_options(&self) -> &Options {
         self.wal.options()
     }
 
-    /// Measures writes and syncs with this clock, which counts from any fixed moment.
+    /// Sets a monotonic clock for measuring write and fsync latency.
     pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
         self.stopwatch = stopwatch;
     }
 
-    /// The first step of a batch: takes all of `work` and writes it to the log's file. Nothing is durable or answered yet.
+    /// Starts a batch: drains `work` and writes it to the WAL file, without syncing or
+    /// acknowledging it.
     ///
     /// # Panics
-    ///
-    /// If the entries do not follow the log: that is the node's bug.
+    /// Panics if the entries do not continue the log, which is a bug in the node.
     pub fn append(&mut self, work: &mut Vec<Work>) -> Result<(), WalError> {
         self.wal.check_failed()?;
         assert!(
             self.batch.last.is_none() && self.reads.is_empty() && self.discards.is_empty(),
-            "one batch is finished before the next one"
+            "the previous batch must be finished first"
         );
         self.batch = Batch::default();
         let appended = self.try_append(work);
         self.latch_failure(appended)
     }
 
-    /// The second step: makes the batch durable, adds the answers for the node to `answers`, and purges the log.
+    /// Finishes a batch: makes it durable, appends the inputs for the node to `results`, and purges
+    /// the WAL.
     pub fn finish(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
         let finished = self.try_finish(results);
         self.latch_failure(finished)
@@ -189,44 +194,45 @@ impl<D: Disk> Replica<D> {
         &self.batch
     }
 
-    /// What was copied for others than the node, once.
+    /// Takes the results of the last batch's [`Work::Copy`] operations.
     pub fn take_copied(&mut self) -> Vec<Copied> {
         std::mem::take(&mut self.batch.copied)
     }
 
-    /// The order for the log's next segment, once, when it is time to prepare it. The driver makes it in the background.
-    /// Without one the log makes its own when it needs it, and writes wait for that.
+    /// Returns a request to preallocate the next WAL segment, once per segment, for the driver to
+    /// run in the background. Otherwise the WAL allocates the segment on demand, which blocks
+    /// writes.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         self.wal.needs_segment()
     }
 
-    /// Takes the segment that was ordered.
+    /// Hands a preallocated segment to the WAL.
     pub fn supply_segment(&mut self, segment: D::File) {
         self.wal.supply_segment(segment);
     }
 
-    /// Reports that the ordered segment could not be prepared. The WAL then allocates that segment
-    /// itself, and orders the one after it as usual.
+    /// Reports that preallocating a segment failed. The WAL then allocates that segment itself, and
+    /// requests the following one as usual.
     pub fn on_segment_failed(&mut self) {
         self.wal.on_segment_failed();
     }
 
-    /// From now on segments that are not needed any more are left to the driver: [`Self::take_purge`].
+    /// Leaves the removal of purged segments to the driver, which must call [`Self::take_purge`].
     pub fn defer_purges(&mut self) {
         self.defers_purges = true;
     }
 
-    /// The segments to remove for the last batch, once.
+    /// Takes the segments that the last batch purged, for the driver to remove.
     pub fn take_purge(&mut self) -> Option<Purge<D::File>> {
         self.purge.take()
     }
 
-    /// Bytes of log that were written since the member was opened.
+    /// Returns the bytes written to the WAL since it was opened.
     pub fn log_bytes_written(&self) -> u64 {
         self.wal.bytes_written()
     }
 
-    /// Makes everything durable that was appended, and ends.
+    /// Syncs and closes the WAL.
     pub fn close(mut self) -> Result<(), WalError> {
         self.wal.sync()
     }
@@ -255,7 +261,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn append_write(&mut self, write: &Write) -> Result<(), WalError> {
-        // The log must not speak of an image that is not there.
+        // Install first: the WAL must never refer to a snapshot that is not in place.
         if let Some(install) = &write.install {
             install.commit(&mut self.disk)?;
             self.batch.installed.push(install.index());
@@ -286,7 +292,8 @@ impl<D: Disk> Replica<D> {
             };
         }
         if self.reads.is_empty() {
-            // By now the node has applied what recovery has read for it, and sent what followers have asked for.
+            // Unmap the segments: by now the node has applied the recovered entries and served its
+            // followers.
             self.wal.release_read();
         }
         for (first, last, bytes_max) in self.reads.drain(..) {
@@ -323,7 +330,7 @@ fn copy_out(mut entries: Vec<Entry>) -> Vec<Entry> {
 }
 
 impl SegmentRequest {
-    /// Makes the file: zeros, allocated and durable.
+    /// Creates the segment file, zero-filled, preallocated and synced.
     pub fn make<D: Disk>(&self, disk: &mut D) -> Result<D::File, DiskError> {
         remove_on_error(disk, &self.path, |disk| {
             let mut file = disk.create(&self.path, self.length)?;

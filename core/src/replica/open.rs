@@ -1,7 +1,7 @@
-//! Opening a member's disk: what is there, and whether a member can begin with it.
+//! Startup recovery: opens a member's data directory and determines whether it can start.
 //!
-//! A member never starts from nothing in silence: data that cannot be read, or are not what they should be, are an error
-//! that names them, and nothing on the disk is changed by then.
+//! A member never silently starts empty. Unreadable or inconsistent data causes an error that names
+//! the problem, and the disk is left unchanged.
 
 use super::{Replica, preflight};
 use crate::apply::{self, State};
@@ -13,47 +13,49 @@ use crate::wal::{self, Metadata, Repair, Wal, WalError};
 
 /// The state of a member's disk.
 pub enum Opened<D: Disk> {
-    /// Nothing: it is to be founded, or joins a cluster.
+    /// The disk has no data, so the member must bootstrap or join a cluster.
     Empty(EmptyDisk<D>),
-    /// The power went before the first entries of its log were durable: it is to be founded again, on that log.
+    /// Bootstrap was interrupted before its entries were durable, and must be repeated on this WAL.
     Begun(ExistingData<D>),
-    /// A member that ran before.
+    /// The disk holds a member that has run before.
     Ready(ExistingData<D>),
 }
 
-/// A place for a new member.
+/// A data directory in which a new member can be created.
 pub struct EmptyDisk<D: Disk> {
     disk: D,
     log: wal::Options,
 }
 
-/// The data of a member, as they were found.
+/// The data that recovery found in a member's directory.
 pub struct ExistingData<D: Disk> {
-    /// The contents of its log.
+    /// The contents of the WAL.
     pub log: LogContents,
-    /// Its image, if it has written one.
+    /// The checkpoint file, if one exists.
     pub image: Option<Content>,
-    /// The torn tail that was cut off its log, if there was one.
+    /// The torn tail that was truncated from the WAL, if any.
     pub repair: Option<Repair>,
-    /// Its log, ready for more.
+    /// The open storage, ready for appends.
     pub replica: Replica<D>,
 }
 
-/// The state that a member's image holds, read before its log.
+/// The state loaded from a checkpoint before or during WAL recovery.
 pub struct PreloadedCheckpoint(pub(super) State);
 
-/// Reads a member's image without its log, so that a driver with threads can read both at the same time. `None` if there is
-/// none, if an image that has arrived may yet take its place, or if it cannot be read: [`Found::recover`] then does so
-/// itself, or says why not.
+/// Loads the checkpoint independently of the WAL, so that a driver can read both in parallel.
 ///
-/// `both` is to run two jobs, side by side if it can: the check of the image's seal, and the reading of its rows.
+/// Returns `None` if the checkpoint is missing, unreadable, or may still be replaced by a received
+/// snapshot. [`ExistingData::recover`] then loads it or reports the error.
+///
+/// `join` must run two closures, in parallel if possible: one verifies the checksum, and the other
+/// loads the rows.
 pub fn preload_checkpoint<D: Disk>(
     disk: &mut D,
     lease: lease::Config,
     join: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
 ) -> Option<PreloadedCheckpoint> {
     let is_settled = checkpoint::has_no_pending_snapshot(disk).ok()?;
-    // A map for each: both give back the memory of what they have read.
+    // Map the file once per closure, because each releases the pages that it has read.
     let mut checked = read_checkpoint(disk).ok()?.filter(|_| is_settled)?;
     let read = read_checkpoint(disk).ok()??;
     let (mut is_intact, mut state) = (false, None);
@@ -70,19 +72,19 @@ pub fn preload_checkpoint<D: Disk>(
 /// Why a member's disk cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log cannot be read.
+    /// The WAL cannot be read.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// Another file cannot be read, or a directory cannot be made.
+    /// Another file cannot be read, or a directory cannot be created.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The remains of a snapshot cannot be sorted out.
+    /// An interrupted snapshot installation cannot be completed or cleaned up.
     #[error(transparent)]
     Settle(#[from] SnapshotRecoveryError),
-    /// The log and the image do not make a member.
+    /// The WAL and the checkpoint are invalid or inconsistent.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// There is an image, but no log.
+    /// A checkpoint exists without a WAL.
     #[error(
         "{DATABASE} exists, but member/wal has no WAL, so the member ID is unknown; restore the \
          WAL, or move the data directory away to start with an empty one"
@@ -91,7 +93,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the disk failed, as opposed to data that do not make a member.
+    /// Whether a disk operation failed, as opposed to the data being invalid.
     pub fn is_disk_error(&self) -> bool {
         matches!(
             self,
@@ -102,15 +104,19 @@ impl OpenError {
     }
 }
 
-/// Makes the directories of a member. Their names must be as durable as the files that will lie in them.
+/// Creates a member's directories and syncs their parents, so that files created in them can be
+/// durable.
 pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
     disk.make_directory(DIRECTORY)?;
-    let (parent, _) = DIRECTORY.rsplit_once('/').expect("it lies in another");
+    let (parent, _) = DIRECTORY
+        .rsplit_once('/')
+        .expect("the snapshot directory has a parent");
     disk.sync_directory(parent)?;
     disk.sync_directory("")
 }
 
-/// Opens a member's disk: recovers the log, cuts a torn tail off it, and installs the image that the log names.
+/// Opens a member's disk: recovers the WAL, truncates any torn tail, and finishes installing the
+/// snapshot that the WAL refers to.
 pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>, OpenError> {
     prepare(&mut disk)?;
     if !wal::exists(&disk, &log)? {
@@ -150,7 +156,7 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
 }
 
 impl<D: Disk + Clone> EmptyDisk<D> {
-    /// Begins the log of a new member.
+    /// Creates the WAL of a new member.
     pub fn begin(self, metadata: Metadata) -> Result<Replica<D>, WalError> {
         let wal = Wal::create(self.disk.clone(), self.log, metadata)?;
         Ok(Replica::new(self.disk, metadata, wal))
@@ -158,14 +164,14 @@ impl<D: Disk + Clone> EmptyDisk<D> {
 }
 
 impl<D: Disk> ExistingData<D> {
-    /// The state in which its node begins.
+    /// Loads the checkpoint, and returns the node's initial state and the open storage.
     pub fn recover(mut self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
         let recovered =
             Recovered::from_files(self.image, self.log, self.replica.base.take(), lease)?;
         Ok((recovered, self.replica))
     }
 
-    /// The same with an image that was read before.
+    /// Like [`Self::recover`], with a checkpoint from [`preload_checkpoint`].
     pub fn recover_preloaded(
         mut self,
         preloaded: PreloadedCheckpoint,

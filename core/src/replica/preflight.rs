@@ -20,9 +20,10 @@ use crate::wal;
 
 /// A directory that passed the check.
 pub(crate) struct Preflight {
-    /// The Raft snapshot that its WAL continues from.
+    /// The Raft snapshot that the WAL continues from.
     pub(crate) base: BaseSnapshot,
-    /// `None` if a received snapshot is about to replace the `db` file, and can be trusted.
+    /// The verified membership, or `None` if a trusted received snapshot is about to replace the
+    /// `db` file.
     pub(crate) reconciled: Option<Reconciled>,
 }
 
@@ -53,7 +54,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
         return Ok(None);
     }
     if contents.consistent_index < record.index {
-        // etcd logs a received snapshot before it installs the file; `settle` finishes that.
+        // etcd logs a received snapshot before it installs the file. Recovery finishes the
+        // installation.
         let received = format!("{DIRECTORY}/{:016x}.snap.db", record.index.0);
         contents = read_contents(disk, &received)?.unwrap_or(contents);
     }
@@ -68,7 +70,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
     let unapplied = stored.index().0 + 1..=commit.0;
     let entries = log.entries.iter();
     let mut replayed = entries.filter(|entry| unapplied.contains(&entry.index));
-    // etcd lists at least one member in every file that it has run on.
+    // An empty member list means that etcd has never run on this file.
     if !contents.members.is_empty() {
         replayed.try_for_each(check_entry)?;
     }
@@ -107,14 +109,13 @@ fn read_base<D: Disk>(disk: &mut D, record: &SnapshotRecord) -> Result<BaseSnaps
     })
 }
 
-/// Refuses an entry that would stop the member when it is replayed.
+/// Rejects an entry that would stop the member when it is replayed.
 fn check_entry(entry: &Entry) -> Result<(), RecoverError> {
     let data = entry.payload();
     if entry.kind() != Ok(EntryType::EntryNormal) || data.is_empty() {
         return Ok(());
     }
-    // Only a transaction nests that deeply, and decoding it takes a larger stack than this thread
-    // has.
+    // Skip a deeply nested transaction: decoding it needs a larger stack than this thread has.
     let request = decode::<InternalRaftRequest>(data.clone());
     if matches!(request, Err(ReadError::TooDeep)) {
         return Ok(());

@@ -1,3 +1,5 @@
+//! Tests of a replica's batching and crash consistency on a simulated disk.
+
 use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
@@ -25,7 +27,7 @@ fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenError> {
     open(disk.clone(), log)
 }
 
-/// A write of two entries that ends at `last`, which commits everything before them.
+/// Builds a write of the entries `last - 1` and `last`, which commits all earlier entries.
 fn write(last: u64) -> Write {
     let entry = |index| Entry::normal(TERM, index, Bytes::from(vec![b'x'; 200]));
     Write {
@@ -53,7 +55,7 @@ fn record(index: u64) -> SnapshotRecord {
     }
 }
 
-/// A snapshot of this index that another member has sent.
+/// Stores a snapshot at `index` on `disk`, as if a peer had sent it.
 fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
     let source_disk = TestDisk::default();
     write_checkpoint::<_, DiskError>(
@@ -64,11 +66,11 @@ fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
     let mut arrival = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
     arrival.write(&source_disk.bytes(DATABASE))?;
     let (path, content) = arrival.finish()?;
-    let loaded = load(content.bytes().clone()).expect("it is whole");
+    let loaded = load(content.bytes().clone()).unwrap();
     Ok(Install::new(path, &loaded.contents))
 }
 
-/// One batch, from the work to the answers.
+/// Appends and finishes one batch, and returns the inputs for the node.
 fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec<Input>, WalError> {
     let mut results = Vec::new();
     replica.append(&mut work)?;
@@ -76,17 +78,17 @@ fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec
     Ok(results)
 }
 
-/// A member's life: entries over several segments, a checkpoint, a purge, a snapshot from the leader, more entries.
-/// `answered` is the last index that the node was told to be durable.
+/// Writes several segments, checkpoints and purges, installs a snapshot, then writes more entries.
+/// Sets `acknowledged` to the last index reported as durable.
 fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenError> {
     let Opened::Empty(empty) = opened(disk)? else {
-        panic!("the disk is new");
+        panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA)?;
     let mut append = |write: Write| -> Result<(), OpenError> {
         let results = run_batch(&mut replica, vec![Work::Append(write)])?;
         let [Input::Written(WriteNumber(last))] = results[..] else {
-            panic!("a write has one answer: {results:?}");
+            panic!("expected exactly one Written: {results:?}");
         };
         *acknowledged = last;
         Ok(())
@@ -124,14 +126,14 @@ fn run_sequentially(check: &mut (dyn FnMut() + Send), read: &mut dyn FnMut()) {
 #[test]
 fn corrupt_checkpoint_is_not_preloaded() {
     let mut disk = TestDisk::default();
-    run_workload(&disk, &mut 0).expect("nothing fails");
+    run_workload(&disk, &mut 0).unwrap();
     let is_read = |disk: &mut TestDisk| {
         preload_checkpoint(disk, lease::Config::default(), run_sequentially).is_some()
     };
     assert!(is_read(&mut disk));
     let mut file = disk.open(DATABASE).unwrap();
     let original = file.read().unwrap();
-    // All but the two meta pages.
+    // Flip bits throughout the file, except in the two meta pages.
     for at in (8192..original.len()).step_by(7) {
         file.write_at(at as u64, &[original[at] ^ 1]).unwrap();
         assert!(!is_read(&mut disk), "byte {at}");
@@ -149,7 +151,8 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
         let completed = run_workload(&disk, &mut acknowledged).is_ok();
         for seed in 0..12 {
             let mut disk = disk.power_loss(&mut Random(seed));
-            let context = format!("operation {operation}, seed {seed}, {acknowledged} answered");
+            let context =
+                format!("operation {operation}, seed {seed}, {acknowledged} acknowledged");
             let preloaded =
                 preload_checkpoint(&mut disk, lease::Config::default(), run_sequentially);
             let found = match opened(&disk).unwrap_or_else(|error| panic!("{context}: {error}")) {
@@ -168,14 +171,14 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
                     apply::load_state(checkpoint, lease::Config::default()).expect(&context);
                 assert_eq!(
                     preloaded.0.index, state.index,
-                    "{context}: it is the same image"
+                    "{context}: the preloaded checkpoint is outdated"
                 );
                 preloads += 1;
             }
             let recovered = found.recover(lease::Config::default());
             let (_, mut replica) = recovered.unwrap_or_else(|error| panic!("{context}: {error}"));
             let next = Work::Append(write(last + 2));
-            run_batch(&mut replica, vec![next]).expect("there is power again");
+            run_batch(&mut replica, vec![next]).unwrap();
             recoveries += 1;
         }
         if completed {
@@ -183,14 +186,14 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
         }
     }
     assert!(recoveries > 500, "{recoveries} recoveries");
-    assert!(preloads > 100, "{preloads} images read before");
+    assert!(preloads > 100, "{preloads} checkpoints preloaded");
 }
 
 #[test]
 fn failed_sync_is_permanent_and_acknowledges_nothing() {
     let disk = TestDisk::default();
     let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("the disk is new");
+        panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA).unwrap();
     let mut results = Vec::new();
@@ -206,7 +209,7 @@ fn failed_sync_is_permanent_and_acknowledges_nothing() {
 fn failed_snapshot_install_fails_all_later_writes() {
     let disk = TestDisk::default();
     let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("the disk is new");
+        panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA).unwrap();
     let install = received(&disk, 40).unwrap();
@@ -225,7 +228,7 @@ fn failed_snapshot_install_fails_all_later_writes() {
 fn batch_is_synced_once_and_returns_results_in_order() {
     let disk = TestDisk::default();
     let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("the disk is new");
+        panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA).unwrap();
     let unwanted = received(&disk, 40).unwrap();
@@ -269,7 +272,10 @@ fn batch_is_synced_once_and_returns_results_in_order() {
         panic!("{copied:?}");
     };
     assert_eq!((entries.len(), entries[0].index), (1, 3));
-    assert!(replica.take_copied().is_empty(), "once");
+    assert!(
+        replica.take_copied().is_empty(),
+        "copied entries are returned only once"
+    );
     let arrived = disk.list(DIRECTORY).unwrap();
     assert!(arrived.is_empty(), "{arrived:?}");
     let done = disk.operations() - operations;
@@ -282,7 +288,7 @@ fn purge_retains_one_extra_segment() {
     let mut acknowledged = 0;
     run_workload(&disk, &mut acknowledged).unwrap();
     let Ok(Opened::Ready(found)) = opened(&disk) else {
-        panic!("it has lived");
+        panic!("the disk must hold a member after the workload");
     };
     let log = disk.list("member/wal").unwrap();
     assert_eq!(found.log.snapshot_index, Index(40));
@@ -293,7 +299,7 @@ fn purge_retains_one_extra_segment() {
 fn deferred_purge_does_not_block_writes() {
     let disk = TestDisk::default();
     let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("the disk is new");
+        panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA).unwrap();
     replica.defer_purges();
@@ -313,13 +319,20 @@ fn deferred_purge_does_not_block_writes() {
     assert!(matches!(results[..], [Input::Written(WriteNumber(41))]));
     assert_eq!(segments(), before);
 
-    let mut purge = replica.take_purge().expect("there is more than is kept");
-    assert!(replica.take_purge().is_none(), "once");
+    let mut purge = replica.take_purge().unwrap();
+    assert!(
+        replica.take_purge().is_none(),
+        "a purge is returned only once"
+    );
     assert_eq!(purge.remaining(), replica.batch().purged);
     assert!(purge.remaining() > 2, "{before:?}");
     for removed in 1..=purge.remaining() {
         purge.step(&mut disk.clone()).unwrap();
-        assert_eq!(segments(), before[removed..], "the oldest first");
+        assert_eq!(
+            segments(),
+            before[removed..],
+            "segments are removed oldest first"
+        );
     }
     assert_eq!(purge.remaining(), 0);
 }
@@ -336,7 +349,7 @@ fn checkpoint_without_a_wal_is_rejected() {
 fn entries_for_followers_and_backups_keep_no_segment_mapped() {
     let disk = TestDisk::default();
     let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("the disk is new");
+        panic!("a new disk must be empty");
     };
     let mut replica = empty.begin(METADATA).unwrap();
     let (first, last, bytes_max) = (Index(1), Index(2), u64::MAX);

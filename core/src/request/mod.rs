@@ -1,7 +1,7 @@
-//! What can be said about a request without knowing the state: whether it is legal, and what it costs.
+//! Stateless validation of key-value requests, and their cost against the storage quota.
 //!
-//! The checks are those of etcd's API layer, in its order and with its errors, quirks included. A request that has
-//! passed them is legal for everything behind; what depends on the state is checked when the request is applied.
+//! The checks follow etcd's API layer, including its order, errors and quirks. Later stages assume
+//! that a request has passed them. Checks that depend on the state run when the request is applied.
 
 mod overlap;
 #[cfg(test)]
@@ -14,12 +14,12 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use crate::error::RequestError;
 use crate::mvcc::{has_filters, is_default_order};
 
-/// What etcd adds to key and value when it asks whether a put fits.
+/// The overhead that etcd adds to the key and value size when it checks a put against the quota.
 const PUT_OVERHEAD_BYTES: u64 = 256;
-/// What a lease costs.
+/// The cost of a lease grant against the storage quota, in bytes.
 pub const LEASE_GRANT_BYTES: u64 = 64;
 
-/// Checks a range.
+/// Validates a `Range` request.
 pub fn check_range(request: &pb::RangeRequest) -> Result<(), RequestError> {
     if request.key.is_empty() {
         return Err(RequestError::EmptyKey);
@@ -32,10 +32,10 @@ pub fn check_range(request: &pb::RangeRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Checks a range that is answered in pieces.
+/// Validates a `RangeStream` request, which supports neither custom sorting nor revision filters.
 pub fn check_range_stream(request: &pb::RangeRequest) -> Result<(), RequestError> {
     check_range(request)?;
-    // Without an order, etcd takes any target.
+    // With sort order `NONE`, etcd accepts any sort target.
     if request.sort_order() != SortOrder::None && !is_default_order(request) {
         return Err(RequestError::Unimplemented(
             "RangeStream does not support custom sort orders".into(),
@@ -49,7 +49,7 @@ pub fn check_range_stream(request: &pb::RangeRequest) -> Result<(), RequestError
     Ok(())
 }
 
-/// Checks a put.
+/// Validates a `Put` request.
 pub fn check_put(request: &pb::PutRequest) -> Result<(), RequestError> {
     if request.key.is_empty() {
         return Err(RequestError::EmptyKey);
@@ -63,7 +63,7 @@ pub fn check_put(request: &pb::PutRequest) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Checks a deletion.
+/// Validates a `DeleteRange` request.
 pub fn check_delete_range(request: &pb::DeleteRangeRequest) -> Result<(), RequestError> {
     if request.key.is_empty() {
         Err(RequestError::EmptyKey)
@@ -72,7 +72,7 @@ pub fn check_delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Reques
     }
 }
 
-/// Checks a transaction: first everything in it, then that no list of operations changes a key twice.
+/// Validates a `Txn` request: first each operation, then that neither branch writes a key twice.
 pub fn check_txn(request: &pb::TxnRequest, operations_max: usize) -> Result<(), RequestError> {
     check_operations(request, operations_max)?;
     overlap::check(&request.success)?;
@@ -86,7 +86,7 @@ fn check_operations(request: &pb::TxnRequest, operations_max: usize) -> Result<(
         .len()
         .max(request.success.len())
         .max(request.failure.len());
-    // What this level takes is not left for the transactions in it.
+    // Nested transactions get only the part of the operation limit that this level leaves unused.
     let remaining = operations_max
         .checked_sub(longest)
         .ok_or(RequestError::TooManyOps)?;
@@ -105,28 +105,31 @@ fn check_operations(request: &pb::TxnRequest, operations_max: usize) -> Result<(
     Ok(())
 }
 
-/// Whether a transaction can be answered without the log: its two lists hold nothing but ranges. A nested
-/// transaction makes it a write, whatever that one holds.
+/// Returns whether both branches of a transaction contain only ranges, so that it can bypass the
+/// Raft log. A nested transaction always counts as a write.
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
     let is_range =
         |operation: &pb::RequestOp| matches!(operation.request, Some(Request::RequestRange(_)));
     request.success.iter().chain(&request.failure).all(is_range)
 }
 
-/// Whether a read-only transaction is content with what this member knows: it reads something, and every read in it says
-/// so. Conditions cannot say it, so that a transaction of nothing else is as linearizable as any other.
+/// Returns whether a read-only transaction can be served from local state, without ReadIndex: it
+/// has at least one range, and all of its ranges are `serializable`.
+///
+/// Compares have no such flag, so a transaction with only compares is linearizable.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     let is_serializable = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
     let mut operations = request.success.iter().chain(&request.failure).peekable();
     operations.peek().is_some() && operations.all(is_serializable)
 }
 
-/// What a put counts against the quota.
+/// Returns the cost of a put against the storage quota.
 pub fn put_cost_bytes(request: &pb::PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + (request.key.len() + request.value.len()) as u64
 }
 
-/// What a transaction counts against the quota: its dearer list, nested ones included.
+/// Returns the cost of a transaction against the storage quota: that of its more expensive branch,
+/// including nested transactions.
 pub fn txn_cost_bytes(request: &pb::TxnRequest) -> u64 {
     let list =
         |operations: &[pb::RequestOp]| operations.iter().map(operation_cost_bytes).sum::<u64>();
@@ -141,8 +144,8 @@ fn operation_cost_bytes(operation: &pb::RequestOp) -> u64 {
     }
 }
 
-/// Whether a request of this cost fits into a database of this size; what costs nothing always does. A negative
-/// quota is none.
+/// Returns whether a request of `cost_bytes` keeps a database of `size_bytes` under the quota. A
+/// request with zero cost always fits, and a negative quota means no limit.
 pub fn fits_quota(size_bytes: u64, cost_bytes: u64, quota_bytes: i64) -> bool {
     match u64::try_from(quota_bytes) {
         Ok(quota_bytes) => cost_bytes == 0 || size_bytes.saturating_add(cost_bytes) < quota_bytes,

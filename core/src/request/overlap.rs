@@ -1,12 +1,13 @@
-//! Whether the operations of a transaction change a key twice.
+//! Detects transactions that write a key twice, using an interval set of the deleted ranges.
 //!
-//! Two puts of one key, or a put within a deleted range, are refused, nested transactions included; the two lists of
-//! a nested one may put the same key, since only one of them is done. As in etcd, the deletion of a key that an earlier
-//! nested transaction puts is not seen.
+//! Two puts of one key, or a put within a deleted range, are rejected, even across nested
+//! transactions. The two branches of a nested transaction may put the same key, because only one of
+//! them runs. As in etcd, a nested delete of a key that an earlier nested transaction puts is not
+//! detected.
 //!
-//! A deletion without an end covers all keys from its first. etcd 3.7 does not see that yet, and accepts a put after it
-//! that its members cannot replay: one that keeps value or lease of the deleted key ends them, and a plain one is lost
-//! with the next compaction.
+//! A delete with no upper bound covers all keys from its start key. etcd 3.7 misses this case and
+//! accepts a later put that its members cannot apply correctly: a put with `ignore_value` or
+//! `ignore_lease` crashes them, and a plain put is lost at the next compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,28 +17,29 @@ use quorate_proto::etcdserverpb::request_op::Request;
 
 use crate::error::RequestError;
 
-/// What a list of operations changes.
+/// The keys that a list of operations puts and the ranges that it deletes.
 #[derive(Debug, Default)]
 pub(super) struct Changes<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Intervals<'a>,
 }
 
-/// Disjoint intervals of keys: first key to where it ends.
+/// A set of disjoint key intervals, as a map from each start key to its end.
 #[derive(Debug, Default)]
 struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
 
-/// Where an interval ends; the order of the fields makes that of the ends.
+/// The upper bound of an interval. The derived `Ord` depends on the order of the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
-    /// Behind all keys.
+    /// Whether the interval has no upper bound.
     unbounded: bool,
     key: &'a [u8],
-    /// Whether that key belongs to the interval.
+    /// Whether `key` itself is part of the interval.
     inclusive: bool,
 }
 
-/// Checks a list of operations and those nested in it.
+/// Checks `operations` and their nested transactions for overlapping writes, and returns all
+/// writes.
 pub(super) fn check(operations: &[pb::RequestOp]) -> Result<Changes<'_>, RequestError> {
     let mut changes = Changes::default();
     for operation in operations {
@@ -66,8 +68,8 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Adds what the two lists of a nested transaction change. The larger of two sets always takes in the smaller one:
-    /// otherwise each key would be moved and looked at again on every level above it.
+    /// Adds the writes of both branches of a nested transaction. Always merges the smaller set into
+    /// the larger, so that keys are not moved and rechecked at every nesting level.
     fn add_nested(&mut self, mut nested: Self, other: Self) -> Result<(), RequestError> {
         merge(&mut nested.puts, other.puts);
         nested.deletes.add_all(other.deletes);
@@ -118,7 +120,7 @@ impl<'a> Intervals<'a> {
         if !end.is_after(first) {
             return;
         }
-        // Take in whatever overlaps.
+        // Merge all overlapping intervals into the new one.
         while let Some((other_first, other_end)) = self.last_before(end)
             && (other_first >= first || other_end.is_after(first))
         {
@@ -129,7 +131,7 @@ impl<'a> Intervals<'a> {
         self.0.insert(first, end);
     }
 
-    /// The last interval that begins before an end.
+    /// Returns the last interval that starts before `end`.
     fn last_before(&self, end: End<'_>) -> Option<(&'a [u8], End<'a>)> {
         let bound = match end {
             End {
@@ -154,7 +156,7 @@ impl<'a> Intervals<'a> {
             .is_some_and(|(_, end)| end.is_after(key))
     }
 
-    /// Whether one of the keys is in an interval.
+    /// Returns whether any of `keys` lies within an interval.
     fn contains_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() < self.0.len() {
             return keys.iter().any(|key| self.contains(key));

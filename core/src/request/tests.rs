@@ -1,4 +1,4 @@
-//! One test a rule.
+//! Tests for request validation and quota costs, one rule per test.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -105,12 +105,12 @@ fn invalid_sort_options_are_rejected() {
     assert_eq!(
         check_range_stream(&range(0, 4)),
         Ok(()),
-        "no order is no custom order"
+        "sort order NONE accepts any target"
     );
     assert_eq!(check_range_stream(&range(1, 0)), Ok(()));
     let error_message = |request| {
         check_range_stream(&request)
-            .expect_err("not streamed")
+            .unwrap_err()
             .message()
             .to_owned()
     };
@@ -177,7 +177,8 @@ fn nested_txns_share_the_operation_limit_with_their_parent() {
         check_txn(&txn(vec![nested(gets(4), vec![])], vec![]), 4),
         Err(RequestError::TooManyOps)
     );
-    // The longest list of the parent counts, whichever it is.
+    // The parent uses up as many operations as its longest list has, even if that is the other
+    // branch.
     assert_eq!(
         check_txn(&txn(vec![nested(gets(3), vec![])], gets(2)), 4),
         Err(RequestError::TooManyOps)
@@ -205,7 +206,7 @@ fn put_must_not_overlap_another_put_or_a_delete() {
     assert_eq!(
         check_txn(&txn(vec![put("a")], vec![put("a")]), 128),
         Ok(()),
-        "only one list is done"
+        "only one branch runs"
     );
     assert_eq!(
         check_txn(&txn(vec![], vec![put("a"), put("a")]), 128),
@@ -219,7 +220,7 @@ fn overlap_check_includes_nested_txns() {
     assert_eq!(
         check(vec![nested(vec![put("a")], vec![put("a")])]),
         Ok(()),
-        "only one list is done"
+        "only one branch runs"
     );
     assert_eq!(
         check(vec![nested(vec![put("a")], vec![]), put("a")]),
@@ -258,7 +259,7 @@ fn overlap_check_includes_nested_txns() {
 
 #[test]
 fn quirks_of_etcds_overlap_check_are_kept() {
-    // A nested deletion after the nested put it hits is not seen.
+    // A nested delete that overlaps an earlier nested put is not detected.
     assert_eq!(
         check(vec![
             nested(vec![put("a")], vec![]),
@@ -266,7 +267,7 @@ fn quirks_of_etcds_overlap_check_are_kept() {
         ]),
         Ok(())
     );
-    // The failure list of a nested transaction may put and the success list delete.
+    // A nested transaction may delete a key in its success branch and put it in its failure branch.
     assert_eq!(
         check(vec![nested(vec![delete("a", "")], vec![put("a")])]),
         Ok(())
@@ -294,7 +295,7 @@ fn unbounded_delete_overlaps_all_keys_from_its_start() {
         Ok(()),
         "an end before the first key is an empty range"
     );
-    // The put that etcd's members cannot replay.
+    // This put would crash etcd members, because it keeps the value of a deleted key.
     let mut keeps_value = put("b");
     if let Some(Request::RequestPut(put)) = &mut keeps_value.request {
         put.ignore_value = true;
@@ -321,7 +322,8 @@ fn overlap_check_matches_a_naive_implementation() {
     });
 }
 
-/// All keys that the operations put, and all ranges that they delete; nothing if one is changed twice.
+/// Reference implementation of the overlap check. Returns all put keys and deleted ranges, or
+/// `None` if a key is written twice.
 fn naive_overlap_check(
     operations: &[pb::RequestOp],
 ) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteRangeRequest>)> {
@@ -393,7 +395,7 @@ fn txn_with_only_compares_is_not_serializable() {
         vec![serializable_get()],
         vec![get("a")]
     )));
-    // Conditions alone cannot.
+    // A transaction without ranges has no `serializable` flag, so it is linearizable.
     let empty = txn(vec![], vec![]);
     assert!(is_read_only(&empty) && !is_serializable(&empty));
 }
@@ -414,6 +416,12 @@ fn txn_cost_is_that_of_the_more_expensive_branch() {
         0
     );
     assert!(fits_quota(100, 10, 111) && !fits_quota(100, 10, 110));
-    assert!(fits_quota(1000, 0, 10), "what costs nothing always fits");
-    assert!(fits_quota(u64::MAX, 10, -1), "a negative quota is none");
+    assert!(
+        fits_quota(1000, 0, 10),
+        "a request with zero cost always fits"
+    );
+    assert!(
+        fits_quota(u64::MAX, 10, -1),
+        "a negative quota means no limit"
+    );
 }

@@ -1,4 +1,5 @@
-//! Segments that the writer has left, for readers beside it. They go by names, and never see the one that is written.
+//! Read access to closed WAL segments, concurrently with the writer. Segments are found by file
+//! name, and the active segment is never listed.
 
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
@@ -8,16 +9,17 @@ use super::{Options, segment};
 use crate::disk::{Disk, DiskError};
 use crate::types::Index;
 
-/// A segment that changes no more.
+/// A segment that the writer no longer appends to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClosedSegment {
     pub(crate) path: String,
-    /// The entries that it took the log from and to. Some of them may have been replaced since.
+    /// The segment's index range, `first..=last`, derived from the file names. Later segments may
+    /// have overwritten some of these entries.
     pub(crate) first: Index,
     pub(crate) last: Index,
 }
 
-/// Those that are there now, oldest first.
+/// Lists the closed segments that are on disk, oldest first.
 pub(crate) fn closed_segments(
     disk: &impl Disk,
     options: &Options,
@@ -35,7 +37,8 @@ pub(crate) fn closed_segments(
     Ok(segments.collect())
 }
 
-/// The entries in the content of a segment, up to the first frame that is not good; their data are slices of it.
+/// Iterates over the entries in a segment, stopping at the first invalid frame. The payloads are
+/// zero-copy slices of `content`.
 pub(crate) fn entries_in(content: &Bytes) -> impl Iterator<Item = Entry> {
     Entries::new(content, 0, None)
 }

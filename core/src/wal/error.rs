@@ -1,22 +1,22 @@
-//! What can go wrong with a log.
+//! WAL error types.
 
 use crate::disk::DiskError;
 
-/// Why the log cannot go on.
+/// An error from opening, reading or writing the WAL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    /// The disk refused. After a write or sync nothing is known of what was written.
+    /// A disk operation failed. After a failed write or sync, the state of the file is unknown.
     #[error("write-ahead log: {0}")]
     Disk(#[from] DiskError),
-    /// There is no log in the directory.
+    /// The directory contains no WAL segment.
     #[error("write-ahead log: no segment in {0}")]
     Absent(String),
-    /// The log is not what was written.
+    /// The WAL is corrupt.
     #[error("write-ahead log: {0}")]
     Damaged(Damage),
 }
 
-/// A place in the log that is not what was written.
+/// The location and description of WAL corruption.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{path} is damaged at offset {offset}: expected {expected}, found {found}. This is not a torn \
@@ -26,12 +26,12 @@ pub enum WalError {
      disk, or restore the cluster from a snapshot"
 )]
 pub struct Damage {
-    /// The segment.
+    /// The path of the corrupt segment.
     pub path: String,
-    /// The frame that is wrong.
+    /// The byte offset of the invalid frame.
     pub offset: u64,
-    /// What should be there.
+    /// A description of the expected data.
     pub expected: String,
-    /// What is there.
+    /// A description of the data that was found.
     pub found: String,
 }

@@ -1,59 +1,60 @@
-//! Frames: how records lie in a segment.
+//! Length-prefixed framing of records in a WAL segment.
 //!
-//! This module owns the length word, the padding and the question whether a broken frame looks like a write that
-//! a power loss interrupted. It never looks into a record.
+//! This module owns the length word, the padding, and the heuristics that recognize a torn write.
+//! It treats records as opaque.
 //!
 //! ```text
-//! | length word, u64 little endian      | record   | zeros up to a multiple of 8 |
-//! | bits 0..55: bytes of the record     |
+//! | length word, u64 little-endian      | record   | zeros up to a multiple of 8 |
+//! | bits 0..55: record length           |
 //! | bits 56..63: 0, or 0x80 | padding   |
 //! ```
 //!
-//! Every frame begins at a multiple of 8, so that a sector boundary never cuts a length word. A zero length word
-//! ends the segment's content: segments are filled with zeros before they are used.
+//! Frames are 8-byte aligned, so a length word never spans a sector boundary. Segments start out
+//! zero-filled, so a zero length word marks the end of the data.
 
 use std::ops::Range;
 
-/// Bytes of a length word, and what every frame is aligned to.
+/// The size of a length word, which is also the alignment of frames.
 pub(super) const LENGTH_BYTES: usize = 8;
 
-/// The unit in which written bytes survive a power loss.
+/// The unit of atomic disk writes: a power loss keeps or drops whole sectors.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// Bits of the length word that count the record's bytes.
+/// The bits of a length word that hold the record length.
 const RECORD_LENGTH_MASK: u64 = (1 << 56) - 1;
 
-/// Zeros after a record of `record_bytes`.
+/// Returns the number of zero bytes that pad a record to the frame alignment.
 pub(super) fn padding(record_bytes: usize) -> usize {
     record_bytes.wrapping_neg() % LENGTH_BYTES
 }
 
-/// The length word of a record of `record_bytes`.
+/// Returns the length word for a record of `record_bytes` bytes.
 pub(super) fn length_word(record_bytes: usize) -> u64 {
     let padding = padding(record_bytes) as u64;
     let flags = if padding == 0 { 0 } else { 0x80 | padding };
     record_bytes as u64 | flags << 56
 }
 
-/// What stands where a frame should begin.
+/// The result of parsing a frame at some offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ParsedFrame {
-    /// Nothing more: a zero length word, or the end of the file.
+    /// The end of the data: a zero length word, or the end of the file.
     End,
-    /// A frame that lies wholly inside the file.
+    /// A frame that is entirely inside the file.
     Frame {
-        /// The record, padding excluded.
+        /// The byte range of the record, without padding.
         record: Range<usize>,
-        /// Where the next frame begins.
+        /// The offset of the next frame.
         next: usize,
     },
-    /// The file ends before the frame does.
+    /// The frame extends past the end of the file.
     Truncated,
-    /// A length word that no writer produces: its padding does not fit its length.
+    /// An invalid length word: the length is zero or inconsistent with the padding.
     Malformed(u64),
 }
 
-/// Reads the length word at `offset`. Nothing is believed of it but what the file's length confirms.
+/// Parses the frame at `offset`. The length word is untrusted, and is checked against the file
+/// size.
 pub(super) fn read(bytes: &[u8], offset: usize) -> ParsedFrame {
     let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) else {
         return ParsedFrame::End;
@@ -84,8 +85,8 @@ pub(super) fn read(bytes: &[u8], offset: usize) -> ParsedFrame {
     }
 }
 
-/// Whether some sector's share of `body` holds nothing but zeros: the trace of a sector that never reached the
-/// disk. `body` is all that follows a length word, padding included.
+/// Whether `body` is all zeros within some sector, which suggests that the sector never reached the
+/// disk. `body` is the frame after its length word, including padding.
 pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     let mut start = body.start;
     while start < body.end {
@@ -99,13 +100,14 @@ pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     false
 }
 
-/// Whether nothing was written from before `end` on: the trace of a write that was cut short, at whatever byte. The last
-/// byte of a record is hardly ever zero, so that a whole record which went bad later does not look like this.
+/// Whether the nonzero data stops before offset `end`, which suggests a write that was interrupted
+/// at an arbitrary byte. A record almost never ends in a zero byte, so a complete record that was
+/// corrupted later does not match.
 pub(super) fn is_truncated_before(bytes: &[u8], end: usize) -> bool {
     content_end(bytes) < end
 }
 
-/// The offset after the last byte of `bytes` that is not zero.
+/// Returns the offset just past the last nonzero byte.
 pub(super) fn content_end(bytes: &[u8]) -> usize {
     bytes
         .iter()
@@ -119,7 +121,7 @@ mod tests {
 
     #[test]
     fn length_words_match_etcd() {
-        // From a segment that etcd wrote: records of 4, 32, 14, 114, 16 and 43 bytes.
+        // Length words from a segment that etcd wrote.
         for (record_bytes, word) in [
             (4, "0400000000000084"),
             (32, "2000000000000000"),

@@ -1,75 +1,78 @@
-//! Where each entry of the log lies: the index that the writer and recovery keep and that reads use.
+//! A sparse in-memory index from Raft log index to WAL position. The writer and recovery maintain
+//! it, and reads use it.
 //!
-//! This module owns the rules by which later records replace earlier ones. It never touches a disk.
+//! This module owns the rules by which later records supersede earlier ones. It performs no I/O.
 //!
-//! The log is a row of spans without gaps. A span is a stretch of one segment that holds consecutive entries of one
-//! term; other kinds of records may lie between them. An entry at an index that exists cuts off everything from
-//! there on, as Raft does; a snapshot record that the log does not reach, or contradicts, starts the log anew.
+//! The index is a gapless sequence of spans. A span is a run of consecutive entries of one term in
+//! one segment, possibly interleaved with other record types. As in Raft, appending at an existing
+//! index truncates the log from there. A snapshot record that is ahead of the log, or conflicts
+//! with it, resets the log.
 
 use crate::types::{Index, Term};
 
-/// A span is closed when it is this long, so that a read decodes at most so much before what it looks for.
+/// The size at which a span is closed. It bounds how much a read decodes before it reaches the
+/// requested entry.
 const SPAN_BYTES_MAX: u64 = 64 * 1024;
 
-/// Where a frame lies, and where the chain stood before it.
+/// The position of a frame in the WAL, with the CRC state needed to start decoding there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     /// The sequence number of the segment.
     pub(super) sequence: u64,
-    /// The frame's offset in it.
+    /// The frame's byte offset in the segment.
     pub(super) offset: u64,
-    /// The chain's value before the frame.
+    /// The running CRC before the frame.
     pub(super) checksum: u32,
 }
 
 /// Consecutive entries of one term in one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
-    /// The first entry.
+    /// The index of the first entry.
     pub(super) first: Index,
-    /// The last entry that is still valid; the segment may hold later ones, which were replaced.
+    /// The index of the last valid entry. The segment may hold later entries that were overwritten.
     pub(super) last: Index,
-    /// The term of all of them.
+    /// The term of every entry in the span.
     pub(super) term: Term,
-    /// The frame of the first entry.
+    /// The position of the first entry's frame.
     pub(super) position: Position,
 }
 
-/// The row of spans.
+/// Maps Raft log indexes to their terms and WAL positions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EntryIndex {
-    /// Sorted and without gaps.
+    /// The spans, sorted by index and without gaps.
     spans: Vec<Span>,
-    /// What lies under the first span, as far as it is known.
+    /// The snapshot or purged entry that precedes the first span, if known.
     base: Option<Base>,
 }
 
-/// The snapshot under the log.
+/// The index and term that the log starts after.
 #[derive(Clone, Copy, Debug)]
 struct Base {
     index: Index,
     term: Term,
-    /// Whether the next entry must be the one after it. Not so where the log's head was purged: an old snapshot
-    /// record may stand there whose next entries are gone.
+    /// Whether the next entry must have index `index + 1`. False if older segments were purged,
+    /// because the WAL may then start with an old snapshot record whose following entries are gone.
     contiguous: bool,
 }
 
-/// Why an entry cannot follow.
+/// The reason why an entry cannot be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Misplaced {
-    /// Entries are missing between this index and the new one.
+    /// Entries are missing between the given last index and the new entry.
     Gap(Index),
-    /// The entry before has this later term.
+    /// The previous entry has the given term, which is higher than the new entry's.
     TermGoesBack(Term),
 }
 
 impl EntryIndex {
-    /// The first and last index, if there are entries.
+    /// Returns the first and last index, or `None` if there are no entries.
     pub(super) fn range(&self) -> Option<(Index, Index)> {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
-    /// The last index that the log or the snapshot under it covers; 0 when nothing is known.
+    /// Returns the index of the last entry, falling back to the base snapshot's index, or 0.
     pub(super) fn last(&self) -> Index {
         self.spans
             .last()
@@ -78,12 +81,13 @@ impl EntryIndex {
             .unwrap_or_default()
     }
 
-    /// The term of the entry at `index`, if the log holds it.
+    /// Returns the term of the entry at `index`, if the log contains it.
     pub(super) fn term(&self, index: Index) -> Option<Term> {
         self.spans_from(index).first().map(|span| span.term)
     }
 
-    /// The first index of each run of one term, and that term, up to `last`; empty if the log does not hold `last`.
+    /// Returns the first index and the term of each run of same-term entries, up to `last`. Returns
+    /// an empty list if the log does not contain `last`.
     pub(super) fn terms_up_to(&self, last: Index) -> Vec<(Index, Term)> {
         let mut terms: Vec<(Index, Term)> = Vec::new();
         if self.term(last).is_some() {
@@ -96,7 +100,8 @@ impl EntryIndex {
         terms
     }
 
-    /// The spans from the one that holds `index` on; empty if none does.
+    /// Returns the span that contains `index` and all later spans, or nothing if no span contains
+    /// it.
     pub(super) fn spans_from(&self, index: Index) -> &[Span] {
         match self.count_leading(|span| span.last < index) {
             at if self.spans.get(at).is_some_and(|span| span.first <= index) => &self.spans[at..],
@@ -104,7 +109,7 @@ impl EntryIndex {
         }
     }
 
-    /// Adds an entry. One at an index that exists replaces it and all that follow.
+    /// Adds an entry. If its index already exists, the log is first truncated from that index.
     pub(super) fn add_entry(
         &mut self,
         index: Index,
@@ -116,7 +121,7 @@ impl EntryIndex {
             && let Some(base) = self.base
         {
             if index <= base.index {
-                return Ok(()); // The snapshot holds it.
+                return Ok(()); // Covered by the snapshot.
             }
             if base.contiguous && index > base.index.next() {
                 return Err(Misplaced::Gap(base.index));
@@ -130,7 +135,8 @@ impl EntryIndex {
         let follows = index == last.next();
         self.truncate_from(index);
         match self.spans.last_mut() {
-            // After a cut the frames behind the last span are replaced entries: it cannot grow over them.
+            // After a truncation, overwritten entries follow the last span on disk, so the span
+            // cannot be extended and a new one starts.
             Some(span) if follows && span.can_extend(term, position) => span.last = index,
             _ => self.spans.push(Span {
                 first: index,
@@ -142,7 +148,7 @@ impl EntryIndex {
         Ok(())
     }
 
-    /// Whether a snapshot starts the log anew, because the log does not reach it or contradicts it.
+    /// Whether a snapshot resets the log, because it is ahead of the log or conflicts with it.
     pub(super) fn is_restarted_by(&self, index: Index, term: Term) -> bool {
         match (self.range(), self.base) {
             (Some((first, last)), _) => {
@@ -153,9 +159,10 @@ impl EntryIndex {
         }
     }
 
-    /// Starts the log anew after a snapshot.
+    /// Discards all entries and restarts the log after the snapshot at `index` and `term`.
     pub(super) fn restart(&mut self, index: Index, term: Term) {
-        // In a log whose head was purged, an old snapshot record may come first whose next entries are gone.
+        // If older segments were purged, the first record may be an old snapshot whose following
+        // entries are gone.
         let known = index == Index(0) || self.base.is_some() || !self.spans.is_empty();
         self.base = Some(Base {
             index,
@@ -165,9 +172,9 @@ impl EntryIndex {
         self.spans.clear();
     }
 
-    /// Says that the next entry of a log without entries is the one after this.
+    /// Requires the first entry of an empty log to directly follow `index`.
     pub(super) fn begin_after(&mut self, index: Index, term: Term) {
-        assert!(self.spans.is_empty(), "the log has entries");
+        assert!(self.spans.is_empty(), "the log must be empty");
         self.base = Some(Base {
             index,
             term,
@@ -175,7 +182,7 @@ impl EntryIndex {
         });
     }
 
-    /// Forgets the entries in segments before `sequence`.
+    /// Drops the entries that are stored in segments before `sequence`.
     pub(super) fn purge_before(&mut self, sequence: u64) {
         let keep_from = self
             .spans
@@ -189,7 +196,7 @@ impl EntryIndex {
         }
     }
 
-    /// The term of what stands right before `index`.
+    /// Returns the term of the entry or base snapshot at `index - 1`.
     fn term_before(&self, index: Index) -> Option<Term> {
         let before = Index(index.0 - 1);
         self.term(before).or(self
@@ -198,7 +205,8 @@ impl EntryIndex {
             .map(|base| base.term))
     }
 
-    /// How many spans come before the first of which this does not hold. Each new entry asks three times, about the last ones.
+    /// Like `partition_point` over the spans, with a fast path for the last two. Each append calls
+    /// this three times, for the end of the log.
     fn count_leading(&self, predicate: impl Fn(&Span) -> bool) -> usize {
         match &self.spans[..] {
             [.., before, last] if predicate(before) => {
@@ -241,7 +249,7 @@ mod tests {
         }
     }
 
-    /// A log that began with snapshot 0.
+    /// Returns the index of a new WAL, which starts with a snapshot at index 0.
     fn new_index() -> EntryIndex {
         let mut log = EntryIndex::default();
         apply_snapshot(&mut log, 0, 0);
@@ -304,7 +312,8 @@ mod tests {
     }
 
     proptest! {
-        /// Against a plain map from index to (term, offset), where a new entry removes all after it.
+        /// Compares with a model: a map from index to (term, offset), which each new entry
+        /// truncates.
         #[test]
         fn the_latest_version_of_each_index_is_found(
             writes in proptest::collection::vec((0..12_u64, 0..3_u64, 8..90_000_u64), 1..80),
@@ -327,7 +336,8 @@ mod tests {
             for (&index, &(term, offset)) in &model {
                 prop_assert_eq!(log.term(Index(index)), Some(Term(term)));
                 let span = log.spans_from(Index(index))[0];
-                // Reading on from the span's first frame, the first entry with the index is the valid one.
+                // Scanning from the span's first frame must reach the valid version of the entry
+                // first.
                 let start = span.position.sequence * 1_000_000 + span.position.offset;
                 let found = frames.iter().find(|frame| frame.0 >= start && frame.1 == index).unwrap();
                 prop_assert_eq!(found, &(offset, index, term));

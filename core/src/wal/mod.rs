@@ -1,33 +1,37 @@
-//! The write-ahead log, in etcd's format, over the [`Disk`](crate::disk::Disk) interface.
+//! The write-ahead log (WAL), in etcd's format, on top of the [`Disk`](crate::disk::Disk) trait.
 //!
-//! This module owns the files in `member/wal`: their names, frames, records and checksums, what a reader may believe
-//! after a crash, and the order of writes, syncs and renames. It never decides what is written or when to sync (the
-//! node and its driver do), never touches a real file (the disk does), and never knows what an entry's data means.
+//! This module owns the files in `member/wal`: their names, frames, records and checksums, crash
+//! recovery, and the order of writes, syncs and renames. The node and its driver decide what to
+//! write and when to sync. All I/O goes through the `Disk` trait, and entry payloads are opaque.
 //!
 //! ```text
-//! member/wal/0000000000000000-0000000000000000.wal      seed metadata snapshot{0} entry entry state ... zeros
-//!            0000000000000001-0000000000000a51.wal      seed metadata state entry ...               ... zeros
-//!            0.tmp                                      zeros: the next segment, prepared ahead of its use
+//! member/wal/
+//!   0000000000000000-0000000000000000.wal   crc metadata snapshot{0} entry state ... zeros
+//!   0000000000000001-0000000000000a51.wal   crc metadata state entry ... zeros
+//!   0.tmp                                   zeros: the preallocated next segment
 //! ```
 //!
-//! **Writing.** [`Wal::append`] encodes into one buffer; [`Wal::flush`] writes the buffer at the end of the segment in
-//! one call; [`Wal::sync`] flushes and makes everything durable. A failure is final: every later call returns the
-//! same error. A segment that the next write might overrun is synced and left, and the next one gets its head
-//! and its name, durably, before an entry goes into it.
+//! **Writing.** [`Wal::append`] encodes records into a buffer. [`Wal::flush`] appends the buffer to
+//! the segment with one write, and [`Wal::sync`] flushes and then fsyncs. An I/O error is
+//! permanent: every later call returns it. If a write might not fit, the writer syncs the segment
+//! and rolls over. The new segment's header and name are durable before it receives an entry.
 //!
-//! **What may be lost.** Between two syncs each sector may survive or not, in any combination, and what does not
-//! survive reads as zeros, since segments are zeros before they are written. So after a power loss the first bad
-//! place in the last segment is a zero length word, or a frame with a sector of zeros in it: a torn tail, which was
-//! never acknowledged and is cut. Anything else that does not fit is damage, and recovery refuses it.
+//! **Torn writes.** A power loss may drop any subset of the sectors written since the last sync.
+//! Segments start out zero-filled, so a dropped sector reads as zeros. The first invalid frame in
+//! the last segment then has either a zero length word or an all-zero sector. Such a torn tail was
+//! never acknowledged, and recovery truncates it. Any other invalid data is corruption, and
+//! recovery fails.
 //!
-//! **What etcd cannot see.** A sector of *synced* frames that reads as zeros looks torn as well; etcd then drops
-//! everything after it in silence. So our writer begins each batch after a sync with a checksum seed, a record that
-//! every reader of the format accepts at any place. A seed that checks out after the bad place proves that the bad
-//! place had been synced: that is damage, not a torn tail.
+//! **Lost synced sectors.** A *synced* sector that later reads as zeros also looks like a torn
+//! write, and etcd silently drops everything after it. To tell the two apart, Quorate starts each
+//! batch after a sync with a CRC record, which every reader of the format accepts at any position.
+//! A valid CRC record after the invalid frame proves that the frame had been synced, so it is
+//! corruption and not a torn tail.
 //!
-//! **After a failed sync.** The writer stops. But the page cache goes on showing what never reached the disk, and takes
-//! it for written, so a restarted process would read it, promise it, and lose it with the power. Recovery therefore
-//! writes everything behind the last seed again before it hands anything out.
+//! **Failed fsync.** The writer stops after a failed fsync. The page cache, however, still serves
+//! the unwritten data and marks it clean, so a restarted process could read it, acknowledge it, and
+//! lose it in a power failure. Recovery therefore rewrites and syncs everything from the last CRC
+//! record on before it returns.
 
 mod closed;
 mod error;
@@ -58,12 +62,13 @@ use quorate_proto::etcdserverpb;
 
 use crate::types::{ClusterId, MemberId};
 
-/// Where the log lies and how large its files are.
+/// The location and segment size of a WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The log's directory; its parent must exist.
+    /// The WAL directory. Its parent must exist.
     pub directory: String,
-    /// The allocated size of a segment. Real logs use the default, which is etcd's; simulations smaller ones.
+    /// The preallocated size of a segment in bytes. The default matches etcd; simulations use
+    /// smaller segments.
     pub segment_bytes: u64,
 }
 
@@ -81,8 +86,9 @@ impl Options {
         format!("{}/{name}", self.directory)
     }
 
-    /// The directory that holds the WAL directory, or `None` for an absolute path. That parent is
-    /// the operator's and may be unreadable, so the disk syncs it only if it adds a name to it.
+    /// Returns the parent of the WAL directory, or `None` for an absolute path. The parent of an
+    /// absolute path belongs to the operator and may be unreadable, so the disk syncs it only when
+    /// it creates an entry there.
     fn parent(&self) -> Option<&str> {
         let parent = self
             .directory
@@ -92,12 +98,12 @@ impl Options {
     }
 }
 
-/// The member and the cluster of a log. Every segment repeats them.
+/// The identity of the member that owns a WAL. It is repeated in every segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metadata {
-    /// The member.
+    /// The member ID.
     pub member: MemberId,
-    /// Its cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
 }
 

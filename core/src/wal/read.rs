@@ -1,4 +1,4 @@
-//! Reading entries back out of the segments, for followers that lag behind what is kept in memory.
+//! Reads entries back from WAL segments, for followers that lag behind the in-memory log cache.
 
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
@@ -13,9 +13,11 @@ use crate::types::Index;
 use crate::wal::Wal;
 
 impl<D: Disk> Wal<D> {
-    /// The entries from `first` to `last`, both included, in their latest version, without a copy where the disk can
-    /// map its files. Stops when more than `bytes_max` of payload is together, but not before one entry. Empty if
-    /// the log does not hold `first`; shorter if it does not reach `last`.
+    /// Returns the latest version of the entries `first..=last`, zero-copy if the disk supports
+    /// memory maps.
+    ///
+    /// Stops once the payloads exceed `bytes_max`, but reads at least one entry. The result is
+    /// empty if the WAL does not contain `first`, and shorter if the WAL ends before `last`.
     pub fn read_entries(
         &mut self,
         first: Index,
@@ -42,7 +44,7 @@ impl<D: Disk> Wal<D> {
         Ok(entries)
     }
 
-    /// Gives back the memory of what this and recovery have read.
+    /// Releases the memory of the segments that [`Wal::read_entries`] or recovery has read.
     pub fn release_read(&mut self) {
         for segment in &mut self.segments {
             segment.release();
@@ -54,12 +56,12 @@ fn find_segment<F>(segments: &mut [Segment<F>], sequence: u64) -> &mut Segment<F
     let at = segments.partition_point(|segment| segment.sequence < sequence);
     assert_eq!(
         segments[at].sequence, sequence,
-        "a span lies in a segment that is kept"
+        "every span refers to an open segment"
     );
     &mut segments[at]
 }
 
-/// Feeds the entries of `span` between `first` and `last` to `take` until it has enough.
+/// Calls `visit` for each entry of `span` in `first..=last`, until `visit` returns false.
 fn read_span<F: DiskFile>(
     segment: &mut Segment<F>,
     span: &Span,
@@ -83,13 +85,14 @@ fn read_span<F: DiskFile>(
     Err(fault.at(&segment.path, entries.offset as u64))
 }
 
-/// The entries in the content of a segment, up to the first frame that is not good; their data are slices of it.
+/// An iterator over the entries in a segment, which stops at the first invalid frame. The payloads
+/// are zero-copy slices of the segment.
 pub(super) struct Entries<'a> {
     content: &'a Bytes,
-    /// Where the next frame lies, and where the chain stands before it.
+    /// The offset of the next frame. `checksum` is the running CRC at that offset.
     offset: usize,
     checksum: Option<u32>,
-    /// What is wrong with the record that they have ended at, if there is one.
+    /// The decoding error that ended the iteration, if any.
     fault: Option<Mismatch>,
 }
 

@@ -1,20 +1,21 @@
-//! Records: what a frame holds, and the checksum that chains them.
+//! Encoding and decoding of WAL records, which are chained by a running CRC.
 //!
-//! This module owns the encoding of records, straight into the frame, and their decoding out of a mapped segment
-//! without a copy. It never opens a file and never decides what a record means for the log.
+//! Records are encoded directly into their frames, and decoded from a mapped segment without
+//! copying. This module performs no I/O and does not apply records to the log.
 //!
 //! ```text
 //! record = 08 type | 10 checksum | 1a length data
 //!
-//! type  1 metadata   etcdserverpb.Metadata          4 checksum seed   no data
-//!       2 entry      raftpb.Entry                   5 snapshot        walpb.Snapshot
+//! type  1 metadata   etcdserverpb.Metadata          4 CRC        no data
+//!       2 entry      raftpb.Entry                   5 snapshot   walpb.Snapshot
 //!       3 state      raftpb.HardState
 //! ```
 //!
-//! The checksum is CRC-32C over the data of *all* records since the log began, this one included. It covers
-//! neither the type nor the length, so the decoder believes a type only if the data has that type's exact shape:
-//! no flipped bit makes a state out of an entry. A checksum seed says what the chain has come to; it stands at the
-//! head of each segment, and wherever the writer resumed after a sync (see the module above).
+//! The checksum is the CRC-32C of the data of *all* records since the WAL was created, including
+//! the current one. It covers neither the type nor the length, so the decoder also checks that the
+//! data has the exact shape of its type: a bit flip cannot turn an entry into a hard state. A CRC
+//! record carries only the running CRC. One starts each segment, and each batch that follows a sync
+//! (see the [`wal`](super) module).
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -26,20 +27,20 @@ use super::frame::{self, LENGTH_BYTES};
 use crate::boundary::SnapshotRecord;
 use crate::museum::{self, Bug};
 
-/// Longest head of a record and longest varint that an [`Encoder`] keeps on the stack.
+/// The maximum length of a protobuf varint.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// Turns records into frames in one growing buffer, which is reused from batch to batch.
+/// Encodes records as frames into a buffer that is reused across batches.
 #[derive(Debug)]
 pub(super) struct Encoder {
-    /// Whole frames, not yet written.
+    /// Complete frames that have not been written yet.
     buffer: Vec<u8>,
-    /// The chain's value after the last record in the buffer.
+    /// The running CRC after the last encoded record.
     checksum: u32,
 }
 
 impl Encoder {
-    /// An empty buffer that goes on where the chain stood at `checksum`.
+    /// Creates an empty encoder that continues from the running CRC `checksum`.
     pub(super) fn new(checksum: u32) -> Self {
         Self {
             buffer: Vec::new(),
@@ -47,33 +48,33 @@ impl Encoder {
         }
     }
 
-    /// The frames so far.
+    /// Returns the buffered frames.
     pub(super) fn frames(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// The chain's value after them.
+    /// Returns the running CRC after the last encoded record.
     pub(super) fn checksum(&self) -> u32 {
         self.checksum
     }
 
-    /// Forgets the frames, which are written; the chain goes on.
+    /// Empties the buffer after it has been written. The running CRC is kept.
     pub(super) fn clear(&mut self) {
         self.buffer.clear();
     }
 
-    /// Adds a checksum seed: the chain's own value.
+    /// Appends a CRC record, which holds the current running CRC and no data.
     pub(super) fn crc_record(&mut self) {
         let start = self.begin_frame(walpb::Record::CRC);
         self.end_frame(start);
     }
 
-    /// Adds the metadata that a log repeats in every segment.
+    /// Appends the metadata record that every segment header repeats.
     pub(super) fn metadata(&mut self, metadata: &[u8]) {
         self.record(walpb::Record::METADATA, metadata, &[]);
     }
 
-    /// Adds a log entry; its payload is copied once, here.
+    /// Appends a Raft entry. The payload is copied only once, into the buffer.
     pub(super) fn entry(&mut self, entry: &Entry) {
         let mut head = FieldBuffer::new();
         if let Some(kind) = entry.r#type {
@@ -91,12 +92,12 @@ impl Encoder {
         self.record(walpb::Record::ENTRY, head.bytes(), payload);
     }
 
-    /// Adds a hard state.
+    /// Appends a hard state record.
     pub(super) fn hard_state(&mut self, state: &HardState) {
         self.record(walpb::Record::STATE, FieldBuffer::state(state).bytes(), &[]);
     }
 
-    /// Adds a snapshot record. The one at index 0, which opens a log, carries no members.
+    /// Appends a snapshot record. The initial record at index 0 has no `ConfState`.
     pub(super) fn snapshot(&mut self, snapshot: &SnapshotRecord) {
         let conf_state = (snapshot.index.0 > 0).then(|| snapshot.conf_state.clone());
         let encoded = walpb::Snapshot {
@@ -108,7 +109,7 @@ impl Encoder {
         self.record(walpb::Record::SNAPSHOT, &encoded, &[]);
     }
 
-    /// Adds a record whose data is `head` and `payload`, one after the other.
+    /// Appends a record whose data is `head` followed by `payload`.
     fn record(&mut self, kind: i64, head: &[u8], payload: &[u8]) {
         self.checksum = crc32c::crc32c_append(self.checksum, head);
         self.checksum = crc32c::crc32c_append(self.checksum, payload);
@@ -120,7 +121,7 @@ impl Encoder {
         self.end_frame(start);
     }
 
-    /// Begins a frame and writes the record's type and checksum.
+    /// Starts a frame, writes the record's type and checksum, and returns the frame's offset.
     fn begin_frame(&mut self, kind: i64) -> usize {
         let start = self.buffer.len();
         self.buffer.put_u64_le(0);
@@ -131,7 +132,7 @@ impl Encoder {
         start
     }
 
-    /// Ends the frame that begins at `start`: padding, then the length word.
+    /// Pads the frame at offset `start` and fills in its length word.
     fn end_frame(&mut self, start: usize) {
         let record_bytes = self.buffer.len() - start - LENGTH_BYTES;
         self.buffer.put_bytes(0, frame::padding(record_bytes));
@@ -140,14 +141,15 @@ impl Encoder {
     }
 }
 
-/// At most this many bytes more than its payload does an entry take in a segment, frame and padding included.
+/// An upper bound on the bytes that an entry occupies beyond its payload, including framing and
+/// padding.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize =
     2 * LENGTH_BYTES + 12 + 1 + 5 * (1 + VARINT_BYTES_MAX);
 
-/// At most this many bytes does a hard state or a checksum seed take in a segment.
+/// An upper bound on the framed size of a hard state record or a CRC record.
 pub(super) const STATE_BYTES_MAX: usize = ENTRY_OVERHEAD_BYTES;
 
-/// The scalar fields of a message, built on the stack.
+/// A stack buffer for encoding the varint fields of a protobuf message.
 struct FieldBuffer {
     bytes: [u8; 4 * (1 + VARINT_BYTES_MAX)],
     length: usize,
@@ -190,27 +192,25 @@ fn put_varint(buffer: &mut impl BufMut, mut value: u64) {
     buffer.put_u8(value as u8);
 }
 
-/// What a record says.
+/// A decoded WAL record.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum RecordBody {
-    /// Which member and cluster the log belongs to, encoded.
+    /// The encoded IDs of the member and cluster that own the WAL.
     Metadata(Bytes),
-    /// A log entry; its data is a slice of the segment.
+    /// A Raft entry, whose payload is a zero-copy slice of the segment.
     Entry(Entry),
-    /// A hard state.
+    /// A Raft hard state.
     State(HardState),
-    /// What the chain has come to.
+    /// The running CRC at this point in the WAL.
     Crc(u32),
-    /// A checkpoint is durable.
+    /// Marks a checkpoint as durable.
     Snapshot(walpb::Snapshot),
 }
 
-/// Why a record cannot be believed.
+/// A description of invalid WAL data, without its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mismatch {
-    /// What should be there.
     pub(super) expected: String,
-    /// What is there.
     pub(super) found: String,
 }
 
@@ -222,7 +222,7 @@ impl Mismatch {
         }
     }
 
-    /// The error that says so.
+    /// Converts the mismatch into a corruption error at `offset` in the segment `path`.
     pub(super) fn at(self, path: &str, offset: u64) -> WalError {
         let Self { expected, found } = self;
         WalError::Damaged(Damage {
@@ -234,8 +234,8 @@ impl Mismatch {
     }
 }
 
-/// Decodes the record in `bytes` and checks it against the chain, which stands at `checksum` (`None` where the
-/// chain is not known yet: before the first seed). Answers the content and the chain's next value.
+/// Decodes a record and verifies it against the running CRC `checksum`, which is `None` before the
+/// first CRC record. Returns the record and the updated CRC.
 pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(RecordBody, u32), Mismatch> {
     let record = walpb::Record::decode(bytes)
         .map_err(|error| Mismatch::new("a record", format!("undecodable bytes: {error}")))?;
@@ -359,7 +359,7 @@ mod tests {
         }
     }
 
-    /// Decodes all frames in `bytes`; the first must be a seed.
+    /// Decodes all frames in `bytes`. The first must be a CRC record.
     fn decode_all(bytes: &Bytes) -> Result<Vec<RecordBody>, Mismatch> {
         let mut contents = Vec::new();
         let (mut offset, mut checksum) = (0, None);
@@ -477,7 +477,7 @@ mod tests {
             let (content, after) = decode(bytes.slice(record), Some(checksum)).unwrap();
             prop_assert_eq!(after, encoder.checksum());
             if let RecordBody::Entry(Entry { data: Some(data), .. }) = &content {
-                prop_assert!(data.is_empty() || bytes.as_ptr_range().contains(&data.as_ptr()), "copied");
+                prop_assert!(data.is_empty() || bytes.as_ptr_range().contains(&data.as_ptr()), "the payload was copied");
             }
             prop_assert_eq!(content, RecordBody::Entry(entry));
         }
@@ -506,7 +506,7 @@ mod tests {
                 data: None,
             });
             encoder.entry(&Entry::normal(term, 2 * term + 1, Bytes::from_static(b"x")));
-            // As etcd 3.6 writes the entry that begins a term.
+            // The empty entry that starts a term, as etcd 3.6 encodes it.
             encoder.entry(&Entry {
                 r#type: Some(0),
                 term,

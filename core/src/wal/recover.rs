@@ -1,7 +1,7 @@
-//! Opening a log after whatever ended its writer.
+//! WAL crash recovery: validates all segments, selects the snapshot to start from, and truncates a
+//! torn tail.
 //!
-//! This module owns the choice of the snapshot to begin at and the repair of a torn tail. It changes nothing on the
-//! disk unless the log as a whole is found good.
+//! Recovery modifies no file until the whole WAL has been validated.
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,43 +19,44 @@ use crate::boundary::SnapshotRecord;
 use crate::disk::{Disk, DiskErrorKind, DiskFile, remove_on_error, write_synced};
 use crate::types::{ClusterId, Index, MemberId, Term};
 
-/// What a log held.
+/// The state recovered from a WAL.
 pub struct Recovered<D: Disk> {
-    /// The member and the cluster of the log.
+    /// The IDs of the member and cluster that own the WAL.
     pub metadata: Metadata,
-    /// The snapshot records that the commit index reaches, in the log's order. The last one is where the log begins;
-    /// there is at least one.
+    /// The snapshot records at or below the commit index, in WAL order. Never empty. Replay starts
+    /// after the last one.
     pub snapshots: Vec<SnapshotRecord>,
-    /// The last hard state; empty if none was written.
+    /// The last hard state, or an empty one if none was written.
     pub hard_state: HardState,
-    /// The entries after the last of `snapshots`, without gaps; their data are slices of the segments. The
-    /// checkpoint may well be ahead of all of them.
+    /// The consecutive entries after the last record in `snapshots`. Their payloads are zero-copy
+    /// slices of the segments. The checkpoint may already include all of them.
     pub entries: Vec<Entry>,
-    /// Entries up to that snapshot that the log still holds, as the first index and the term of each run of one term,
-    /// ascending and without gaps up to the snapshot: [`Wal::read_entries`] answers them.
+    /// The entries up to the last snapshot record that the WAL still holds, summarized as the first
+    /// index and the term of each run of same-term entries. The runs are ascending and gapless. Use
+    /// [`Wal::read_entries`] to read the entries.
     pub older: Vec<(Index, Term)>,
-    /// The log, ready to append to.
+    /// The WAL, open for appending.
     pub wal: Wal<D>,
-    /// What was cut from the log's end, if something was.
+    /// The torn tail that was truncated, if any.
     pub repair: Option<Repair>,
 }
 
-/// A torn tail that was cut. It was never acknowledged.
+/// A torn tail that recovery truncated. Its data was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The last segment.
+    /// The path of the last segment.
     pub path: String,
-    /// Where its content ends now.
+    /// The offset at which the segment's data ends after the repair.
     pub offset: u64,
-    /// How many bytes after that were zeroed.
+    /// The number of bytes zeroed from `offset` on.
     pub bytes: u64,
-    /// What was wrong there.
+    /// A description of the invalid data.
     pub reason: String,
-    /// A copy of the segment as it was; `None` when the disk had no room for it.
+    /// The path of a copy of the segment from before the repair. `None` if the disk was full.
     pub copy: Option<String>,
 }
 
-/// Whether there is a log to recover.
+/// Whether the WAL directory contains at least one segment.
 pub fn exists<D: Disk>(disk: &D, options: &Options) -> Result<bool, WalError> {
     Ok(disk
         .list(&options.directory)?
@@ -63,10 +64,11 @@ pub fn exists<D: Disk>(disk: &D, options: &Options) -> Result<bool, WalError> {
         .any(|name| segment::parse_name(name).is_some()))
 }
 
-/// Opens the log: reads and checks all of it, chooses the snapshot to begin at, cuts a torn tail.
+/// Opens the WAL: validates every segment, selects the snapshot to start from, and truncates a torn
+/// tail.
 ///
-/// Damage that no power loss explains is an error, and the files stay as they are. Everything that is
-/// handed out is durable, even if the process that wrote it never synced it.
+/// Corruption that a power loss cannot explain is an error, and leaves the files unmodified. All
+/// returned data is durable, even if the process that wrote it never synced it.
 pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, WalError> {
     let mut segments = open_segments(&mut disk, &options)?;
     let (mut scan, tail) = scan_segments(&mut segments)?;
@@ -79,20 +81,22 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         Some(before) => Some(missing_segment(&segments[before], oldest)),
         None => missing_first_segment(&scan, oldest),
     };
-    let last = segments.last_mut().expect("there is a segment");
+    let last = segments.last_mut().expect("a WAL has at least one segment");
     // A missing segment matters only if the ones after it are not enough to recover from.
     let snapshots = choose_snapshots(&mut scan, first)
         .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
     let begin = snapshots
         .last()
-        .expect("there is a snapshot to begin at")
+        .expect("at least one snapshot record was chosen")
         .index;
     let kept = scan.take_entries_after(begin);
-    let metadata = scan.metadata.expect("each segment's head holds metadata");
+    let metadata = scan
+        .metadata
+        .expect("every segment header contains metadata");
     let identity = etcdserverpb::Metadata::decode(metadata.clone())
         .map_err(|error| Mismatch::new("metadata", error.to_string()).at(&last.path, 0))?;
 
-    // First, because the repair needs free space.
+    // Remove temporary files first, because the repair needs free space.
     for name in disk.list(&options.directory)? {
         if is_temporary(&name) {
             disk.remove(&options.path(&name))?;
@@ -100,7 +104,9 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     }
     let repair = repair_tail(&mut disk, &options, last, tail)?;
     make_durable(&mut disk, &options, last, scan.crc_offset)?;
-    let checksum = scan.checksum.expect("each segment's head seeds the chain");
+    let checksum = scan
+        .checksum
+        .expect("every segment starts with a CRC record");
     let mut wal = Wal {
         disk,
         options,
@@ -135,7 +141,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     })
 }
 
-/// Reads all segments, oldest first.
+/// Scans all segments, oldest first.
 fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail), WalError> {
     let mut scan = Scan::default();
     let mut tail = Tail {
@@ -153,10 +159,11 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         tail = scan.add_segment(&segment.path, segment.sequence, &mut content, is_last)?;
         segment.length = tail.length;
         content.release();
-        // Entries that were kept bring some of it back.
+        // Keep the content so that it can be released again: replaying the cached entries pages
+        // parts of it back in.
         segment.cached = Some((content, tail.length as usize));
     }
-    let last = segments.last_mut().expect("there is a segment");
+    let last = segments.last_mut().expect("a WAL has at least one segment");
     drop_unfinished_snapshot(&mut scan, last, &mut tail)?;
     Ok((scan, tail))
 }
@@ -203,7 +210,7 @@ fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     Mismatch::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
 }
 
-/// The error to report if the WAL begins later than any of its snapshot records allows.
+/// Returns the error to report if the WAL begins later than any of its snapshot records allows.
 fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
     let before = oldest.sequence.checked_sub(1)?;
     let mut records = scan.snapshots.iter();
@@ -212,7 +219,7 @@ fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError
     (!is_covered).then(|| Mismatch::new(expected, "no such file").at(&oldest.path, 0))
 }
 
-/// Cuts off a snapshot record that its writer did not get to commit, and what follows it.
+/// Marks an uncommitted snapshot record, and everything after it, as part of the torn tail.
 fn drop_unfinished_snapshot<F>(
     scan: &mut Scan,
     last: &mut Segment<F>,
@@ -231,8 +238,9 @@ fn drop_unfinished_snapshot<F>(
     Ok(())
 }
 
-/// The snapshot records that the commit index reaches, and whether the log fits the last of them.
-/// `oldest` is the index in the name of the oldest segment that the scan covers.
+/// Returns the snapshot records at or below the commit index, and checks that the entries continue
+/// from the last of them. `oldest` is the index in the name of the oldest segment that the scan
+/// covers.
 fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Mismatch> {
     let commit = scan.hard_state.commit;
     let snapshots: Vec<SnapshotRecord> = scan
@@ -276,7 +284,7 @@ fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord
     Ok(snapshots)
 }
 
-/// Cuts a torn tail.
+/// Zeroes the torn tail of the last segment, if there is one, after saving a copy.
 fn repair_tail<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -300,10 +308,11 @@ fn repair_tail<D: Disk>(
     }))
 }
 
-/// Makes the last segment durable, and as long as a segment should be.
+/// Makes the last segment durable, and extends it to the full segment size.
 ///
-/// A sync alone would not do: after one that failed, the page cache holds what the disk does not, and takes it for
-/// written. So everything that is not known to have been synced well is written again.
+/// An fsync alone is not enough: after a failed fsync, the page cache marks unwritten data as
+/// clean. So all data from the last CRC record on, which may never have been synced, is written
+/// again.
 fn make_durable<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -321,7 +330,8 @@ fn make_durable<D: Disk>(
     Ok(())
 }
 
-/// Copies the segment, as etcd does. A full disk must not keep a member from starting.
+/// Saves a copy of a torn segment as `<path>.broken`, as etcd does. Returns `None` if the disk is
+/// full, which must not prevent the member from starting.
 fn save_broken_copy<D: Disk>(
     disk: &mut D,
     options: &Options,

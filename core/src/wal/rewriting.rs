@@ -1,4 +1,4 @@
-//! A bug of the museum: what the log's end holds is deleted, durably, before it is written once more.
+//! An injected bug for the simulator: the WAL's tail is durably erased before it is rewritten.
 
 use super::log::EntryIndex;
 use super::segment::Segment;
@@ -7,7 +7,8 @@ use crate::museum::{Bug, strikes};
 use crate::types::Index;
 
 impl<F: DiskFile> Segment<F> {
-    /// Deletes the last span of entries that is on the disk, and writes it anew for the next sync.
+    /// If the bug is enabled, zeroes and syncs the last span on disk, then rewrites it without
+    /// syncing.
     pub(super) fn rewrite_tail(&mut self, log: &EntryIndex) -> Result<(), DiskError> {
         let first = log.range().map_or(Index(0), |(first, _)| first);
         let is_written = |position: &&super::log::Span| {

@@ -1,6 +1,7 @@
-//! One pass over the segments, oldest first, that rebuilds what the writer knew.
+//! The recovery scan: one read-only pass over the segments, oldest first, that rebuilds the
+//! writer's state.
 //!
-//! This module owns the verdict on each frame: good, the end, a torn tail, or damage. It only reads.
+//! This module classifies each frame as valid, end of data, torn write or corruption.
 
 use bytes::Bytes;
 use quorate_proto::raftpb::{Entry, HardState};
@@ -13,13 +14,14 @@ use super::record::{self, Mismatch, RecordBody};
 use crate::disk;
 use crate::types::{Index, Term};
 
-/// The frames that a segment has, durably, before it has its name: seed and metadata. They cannot be torn.
+/// The number of frames in a segment header: a CRC record and the metadata. They are synced before
+/// the segment gets its final name, so they cannot be torn.
 const HEADER_FRAMES: u64 = 2;
 
-/// What the records so far amount to.
+/// The state accumulated from the records scanned so far.
 #[derive(Debug, Default)]
 pub(super) struct Scan {
-    /// The chain's value; unknown before the first seed.
+    /// The running CRC, or `None` before the first CRC record.
     pub(super) checksum: Option<u32>,
     /// The first metadata record; all others must equal it.
     pub(super) metadata: Option<Bytes>,
@@ -27,62 +29,66 @@ pub(super) struct Scan {
     pub(super) hard_state: HardState,
     /// All snapshot records, in order.
     pub(super) snapshots: Vec<walpb::Snapshot>,
-    /// Where the valid entries lie.
+    /// The positions of the valid entries.
     pub(super) log: EntryIndex,
-    /// Snapshot records that would start the log anew, as long as no hard state shows that they hold.
+    /// Snapshot records that would reset the log, but that no hard state has committed yet.
     pub(super) pending: Vec<PendingSnapshot>,
-    /// The offset of the last seed in its segment, which is the last segment, since each begins with one. What lies
-    /// before it was synced, without an error, by the writer of the seed.
+    /// The offset of the last CRC record, which is in the last segment because every segment starts
+    /// with one. All data before this offset was synced successfully.
     pub(super) crc_offset: u64,
-    /// The last entries that follow each other, after the last snapshot record: most often all that is to be replayed.
+    /// The latest run of consecutive entries after the last snapshot record. This cache usually
+    /// holds everything to replay, which saves a second read.
     entries: Vec<Entry>,
-    /// The last record.
+    /// The position of the last record scanned.
     last_record: Option<Position>,
 }
 
-/// A snapshot record ahead of the log. It holds once a later hard state commits it. If the log goes on as if it were
-/// not there, the writer ended in between and went on without it.
+/// A snapshot record that is ahead of the log, and takes effect once a later hard state commits it.
+/// If later entries continue the old log instead, the writer crashed before the commit and the
+/// record is ignored.
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
     index: Index,
     term: Term,
-    /// The record itself.
+    /// The position of the snapshot record.
     position: Position,
-    /// The log before it, if entries have followed the snapshot already.
+    /// The entry index from before the snapshot, saved for rollback once entries follow the
+    /// snapshot.
     log_before: Option<EntryIndex>,
 }
 
-/// How a segment's content ends.
+/// Describes the end of a segment's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tail {
-    /// Bytes of whole, good frames.
+    /// The total size of the valid frames in bytes.
     pub(super) length: u64,
-    /// Why the frame after them is not one, when there is something.
+    /// A description of the torn write after the valid frames, or `None` if the segment ends
+    /// cleanly.
     pub(super) torn: Option<String>,
 }
 
-/// How far a walk over a segment came.
+/// The result of decoding a segment's frames.
 struct WalkResult {
-    /// Where it ended.
+    /// The offset at which decoding stopped.
     offset: usize,
-    /// How many good frames lie before.
+    /// The number of valid frames before `offset`.
     frames: u64,
-    /// Why it ended.
+    /// The reason why decoding stopped.
     end: WalkEnd,
 }
 
-/// What lies at the end of a walk.
+/// The reason why decoding of a segment stopped.
 enum WalkEnd {
     /// A zero length word, or the end of the file.
     Clean,
-    /// A frame that a power loss may have left.
+    /// An invalid frame that a torn write can explain.
     Torn(Mismatch),
-    /// A frame that it cannot have left.
+    /// An invalid frame that a torn write cannot explain.
     Damaged(Mismatch),
 }
 
 impl Scan {
-    /// Reads a segment. Only in the last one may the tail be torn.
+    /// Scans one segment. Only the last segment may have a torn tail.
     pub(super) fn add_segment(
         &mut self,
         path: &str,
@@ -143,7 +149,7 @@ impl Scan {
         };
     }
 
-    /// Takes in a segment's records up to the first place that is not a good frame.
+    /// Applies a segment's records up to the first invalid frame or the end of the data.
     fn walk(&mut self, sequence: u64, content: &mut disk::Content) -> WalkResult {
         let bytes = &content.bytes().clone();
         let (mut offset, mut frames) = (0, 0);
@@ -156,7 +162,7 @@ impl Scan {
                 ParsedFrame::Malformed(word) => {
                     let word = format!("{:016x}", word.swap_bytes());
                     let mismatch = Mismatch::new("a valid frame length", word);
-                    // A record is never empty.
+                    // The `+ 1` covers the first byte of the record, since a record is never empty.
                     let is_truncated =
                         frame::is_truncated_before(bytes, offset + frame::LENGTH_BYTES + 1);
                     break if is_truncated {
@@ -171,7 +177,7 @@ impl Scan {
             let (body, end) = (record.start..next, record.end);
             match record::decode(bytes.slice(record), self.checksum) {
                 Ok((content, checksum)) => {
-                    // The chain before the first seed is what the seed says.
+                    // The first CRC record initializes the running CRC.
                     let before = self.checksum.unwrap_or(checksum);
                     let position = Position {
                         sequence,
@@ -244,7 +250,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Keeps an entry in the place of all from its index on.
+    /// Caches an entry for replay, replacing any cached entries from its index on.
     fn cache_entry(&mut self, entry: Entry) {
         let first = self.entries.first().map_or(entry.index, |it| it.index);
         let slot = entry.index.checked_sub(first);
@@ -253,7 +259,8 @@ impl Scan {
         self.entries.push(entry);
     }
 
-    /// The entries of the log after this index, if just these were kept; otherwise they have to be read again.
+    /// Takes the cached entries if they are exactly the log's entries after `index`. Otherwise
+    /// returns `None`, and the caller must read the entries again.
     pub(super) fn take_entries_after(&mut self, index: Index) -> Option<Vec<Entry>> {
         let entries = std::mem::take(&mut self.entries);
         let kept = (Index(entries.first()?.index), Index(entries.last()?.index));
@@ -291,7 +298,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Lets the last snapshot record hold that the commit index reaches.
+    /// Applies the last pending snapshot record at or below the commit index, and drops earlier
+    /// ones.
     fn commit_pending(&mut self) {
         let commit = self.hard_state.commit;
         let Some(at) = self
@@ -305,22 +313,27 @@ impl Scan {
             .pending
             .drain(..=at)
             .next_back()
-            .expect("the range ends with it");
+            .expect("the drained range is not empty");
         if pending.log_before.is_none() {
             self.log.restart(pending.index, pending.term);
         }
     }
 
-    /// Takes back a snapshot record that the writer did not get to commit: its write was never finished. Either it is
-    /// the last record, or entries that follow it reached the disk while the hard state did not. Answers where the
-    /// log must be cut, since no writer can go on behind such a record.
+    /// Rolls back a snapshot record whose write was interrupted before the hard state that commits
+    /// it. Such a record is either the last one, or is followed by entries that reached the disk
+    /// without the hard state. Returns the position at which to truncate the WAL, because appending
+    /// after the record would be unsafe.
     pub(super) fn roll_back_unfinished_snapshot(&mut self) -> Option<Position> {
         let last = self.last_record;
         let unfinished = |pending: &PendingSnapshot| {
             pending.log_before.is_some() || Some(pending.position) == last
         };
         let at = self.pending.iter().position(unfinished)?;
-        let pending = self.pending.drain(at..).next().expect("it is there");
+        let pending = self
+            .pending
+            .drain(at..)
+            .next()
+            .expect("the drained range is not empty");
         if let Some(before) = pending.log_before {
             self.log = before;
         }
@@ -331,7 +344,8 @@ impl Scan {
         Some(pending.position)
     }
 
-    /// An entry tells whether the writer went on from a pending snapshot or without it.
+    /// Uses the index of the next entry to decide whether the writer continued from a pending
+    /// snapshot or abandoned it.
     fn resolve_pending(&mut self, index: Index) {
         if self
             .pending
@@ -376,7 +390,7 @@ impl Scan {
     }
 }
 
-/// Whether nothing but zeros follows.
+/// Whether all bytes from `offset` to the end of the file are zero.
 fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let bytes = content.bytes().clone();
@@ -386,12 +400,12 @@ fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
     })
 }
 
-/// Looks behind a bad place for a seed that is followed by at least one record that continues its chain. Such a
-/// seed is written only after a sync of all before it.
+/// Searches after the invalid frame at `bad` for a CRC record that is followed by a record with a
+/// matching checksum. The writer emits a CRC record only after syncing all earlier data.
 fn find_crc_record(bytes: &Bytes, bad: usize) -> Option<usize> {
     let end = frame::content_end(bytes);
     (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES).find(|&offset| {
-        // A seed's record is 4 to 8 bytes: most places are out after one look.
+        // A CRC record is 4 to 8 bytes long, so the first length byte rules out most offsets.
         (4..=8).contains(&bytes[offset]) && {
             let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) else { return false };
             let Ok((RecordBody::Crc(crc), _)) = record::decode(bytes.slice(record), None) else { return false };

@@ -1,8 +1,8 @@
-//! Segments: the files of the log, by name.
+//! WAL segment files and their names.
 //!
 //! ```text
 //! member/wal/0000000000000003-0000000000001a2b.wal
-//!            sequence         first index that may be in it, both in hex
+//!            sequence number  first entry index, both in hex
 //! ```
 
 use bytes::Bytes;
@@ -10,25 +10,24 @@ use bytes::Bytes;
 use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
 use crate::types::Index;
 
-/// One file of the log, open (and thereby locked) as long as the log is.
+/// One WAL file. It stays open, and therefore locked, until it is purged or the WAL is closed.
 #[derive(Debug)]
 pub(super) struct Segment<F> {
-    /// Its place in the row, from 0.
+    /// The segment's sequence number, starting at 0.
     pub(super) sequence: u64,
-    /// The first index that may be in it, by its name.
+    /// The first entry index, according to the file name.
     pub(super) first: Index,
-    /// Its path on the disk.
     pub(super) path: String,
-    /// The open file.
     pub(super) file: F,
-    /// Bytes of whole frames that are written; what follows is zeros.
+    /// The total size of the written frames in bytes. The rest of the file is zeros.
     pub(super) length: u64,
-    /// The content as last read, until its memory is given back, and how much of it was written then.
+    /// The file content from the last read, and the segment's `length` at that time. `None` once
+    /// released.
     pub(super) cached: Option<(Content, usize)>,
 }
 
 impl<F: DiskFile> Segment<F> {
-    /// The whole content that is written, without a copy where the disk can map it.
+    /// Returns the written part of the segment, zero-copy if the disk supports memory maps.
     pub(super) fn content(&mut self) -> Result<Bytes, DiskError> {
         let length = usize::try_from(self.length).expect("a segment fits the address space");
         let content = match self.cached.take() {
@@ -39,13 +38,14 @@ impl<F: DiskFile> Segment<F> {
         if found < length {
             return Err(self.truncation_error(found));
         }
-        // Cut before it is looked at: the bytes after the content change under the map.
+        // Expose only the written part: the mapped bytes after it change as the writer appends.
         let bytes = content.bytes().slice(..length);
         self.cached = Some((content, length));
         Ok(bytes)
     }
 
-    /// Gives back the memory of what was read. Who still holds some of it has it read again when it is looked at.
+    /// Releases the memory of the cached content. Existing slices stay valid, and are paged back in
+    /// on access.
     pub(super) fn release(&mut self) {
         if let Some((mut content, _)) = self.cached.take() {
             content.release();
@@ -65,12 +65,13 @@ impl<F: DiskFile> Segment<F> {
     }
 }
 
-/// The file name of a segment.
+/// Returns the file name of a segment.
 pub(super) fn name(sequence: u64, first: Index) -> String {
     format!("{sequence:016x}-{:016x}.wal", first.0)
 }
 
-/// The sequence and first index of a segment's file name; `None` for other files.
+/// Parses a segment's file name into its sequence number and first index. Returns `None` for other
+/// files.
 pub(super) fn parse_name(name: &str) -> Option<(u64, Index)> {
     let (sequence, first) = name.strip_suffix(".wal")?.split_once('-')?;
     Some((parse_number(sequence)?, Index(parse_number(first)?)))
@@ -78,7 +79,7 @@ pub(super) fn parse_name(name: &str) -> Option<(u64, Index)> {
 
 fn parse_number(text: &str) -> Option<u64> {
     let plain = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    plain.then(|| u64::from_str_radix(text, 16).expect("16 hex digits are a number"))
+    plain.then(|| u64::from_str_radix(text, 16).expect("16 hex digits fit in a u64"))
 }
 
 #[cfg(test)]

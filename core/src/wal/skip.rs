@@ -1,16 +1,17 @@
-//! Taking the content out of one entry, for members that cannot apply it.
+//! Turns one WAL entry into a no-op while preserving the running CRC, for members that cannot apply
+//! the entry.
 //!
-//! The entry keeps index and term, which are all that Raft compares, and has no data from then on: like the one that
-//! begins a term, it changes nothing when it is applied, on us and on etcd alike.
+//! The entry keeps its index and term, which are all that Raft compares, but loses its payload.
+//! Like the empty entry that starts a term, it then has no effect in either Quorate or etcd.
 //!
 //! ```text
 //! before   08 type | 10 term | 18 index | 22 length payload
 //! after    08 type | 10 term | 18 index | 7a length '_' ... '_' cccc        an unknown field
 //! ```
 //!
-//! The record keeps its length, and the last four bytes (`cccc`) are chosen so that the checksum behind it stays what it
-//! was. That one runs through all later records and files: so no other byte of the log changes, and a file is replaced as
-//! a whole or not at all.
+//! The record keeps its length, and its last four bytes (`cccc`) are chosen to leave the running
+//! CRC unchanged. That CRC carries through all later records and segments, so no other byte of the
+//! WAL has to change, and each affected file is replaced atomically.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -23,21 +24,22 @@ use super::record::{self, Mismatch, RecordBody};
 use super::{Options, segment};
 use crate::disk::{Disk, DiskFile, remove_on_error, write_synced};
 
-/// The key of an entry's payload, and that of a field which no etcd has.
+/// The protobuf tag of an entry's payload. `UNKNOWN_KEY` tags a field that no etcd version defines.
 const PAYLOAD_KEY: u8 = 0x22;
 const UNKNOWN_KEY: u8 = 0x7a;
 
 const FILLER: u8 = b'_';
 const PATCH_BYTES: usize = 4;
 
-/// CRC-32C's polynomial, lowest bit last.
+/// The CRC-32C polynomial in reflected bit order.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Takes the content out of an entry wherever the log holds it; answers how many records that were. The log must not
-/// be open.
+/// Removes the payload from every WAL record that equals `entry`, and returns the number of records
+/// changed. The WAL must not be open.
 ///
 /// # Errors
-/// If the disk refuses, or for content of less than four bytes, which no etcd writes.
+/// Fails if a disk operation fails, or if the payload is shorter than four bytes, which etcd never
+/// writes.
 pub fn skip_entry<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -66,7 +68,8 @@ pub fn skip_entry<D: Disk>(
     Ok(records)
 }
 
-/// A segment in which the entry has no content, and how many records that has changed.
+/// Returns a copy of `segment` with the payload of `entry` removed, and the number of records
+/// changed. The copy is empty if no record matches.
 fn blank_in_segment(
     segment: &Bytes,
     entry: &Entry,
@@ -109,7 +112,8 @@ fn is_same(data: &Bytes, entry: &Entry) -> bool {
     Entry::decode(data.clone()).is_ok_and(|read| read == *entry)
 }
 
-/// Replaces the payload that a record ends with. The checksum was `before`, and is `after` again behind it.
+/// Overwrites the `payload` bytes at the end of `record` with an unknown field, such that the
+/// running CRC still goes from `before` to `after`.
 fn blank_payload(
     record: &mut [u8],
     payload: usize,
@@ -141,7 +145,8 @@ fn data_of(record: &[u8]) -> Result<Bytes, Mismatch> {
     Ok(read.data.unwrap_or_default())
 }
 
-/// The four bytes that lead from one checksum to another: the wanted state of the register, taken back bit by bit.
+/// Returns the four bytes that change the CRC `from` into `to`, by running the CRC register
+/// backward from the target value.
 fn forge_crc(from: u32, to: u32) -> [u8; PATCH_BYTES] {
     let mut register = !to;
     for _ in 0..u32::BITS {

@@ -1,4 +1,4 @@
-//! The writer: encodes, writes, syncs, and goes from segment to segment.
+//! The WAL writer: buffered appends, fsync, segment rollover and purging.
 
 use std::collections::VecDeque;
 
@@ -15,10 +15,11 @@ use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, re
 use crate::museum::{self, Bug};
 use crate::types::{Index, Term};
 
-/// A segment that the driver prepares ahead.
+/// The file name of the segment that the driver preallocates in the background.
 const SPARE_PREALLOCATED: &str = "0.tmp";
 
-/// A segment that the writer makes itself when none is ready; another name, since the ordered one may be on its way.
+/// The file name of a segment that the writer allocates itself when no preallocated one is ready.
+/// It needs its own name, because the driver may still be creating its file.
 const SPARE_FALLBACK: &str = "1.tmp";
 
 /// Whether Quorate or etcd gives this name to a temporary file in the WAL directory. The directory
@@ -28,67 +29,67 @@ pub(super) fn is_temporary(name: &str) -> bool {
     matches!(name, SPARE_PREALLOCATED | SPARE_FALLBACK) || rewritten.is_some()
 }
 
-/// The log of one member, open for appending.
+/// A member's write-ahead log, open for appending.
 ///
-/// `D` is a handle to the disk; the log holds its own.
+/// `D` is a disk handle, which the WAL owns.
 pub struct Wal<D: Disk> {
     pub(super) disk: D,
     pub(super) options: Options,
-    /// Never empty, in ascending sequence; the last one is written to.
+    /// The segments in ascending sequence order. Never empty; the last one is the active segment.
     pub(super) segments: Vec<Segment<D::File>>,
-    /// The next segment, all zeros and durable, under a temporary name.
+    /// The preallocated next segment: zero-filled, synced, and under a temporary name.
     pub(super) spare: Spare<D::File>,
-    /// Frames that are not yet written, and the chain.
+    /// The buffer of unwritten frames, and the running CRC.
     pub(super) encoder: Encoder,
     /// The metadata record's data, byte for byte as in the first segment.
     pub(super) metadata: Bytes,
     /// The last hard state that was appended.
     pub(super) hard_state: HardState,
-    /// The last snapshot record that is durable together with a commit index that reaches it: recovery can begin
-    /// there.
+    /// The index of the last snapshot record that recovery can start from: both the record and a
+    /// commit index that covers it are durable.
     pub(super) snapshot_durable: Index,
-    /// The last snapshot record that was appended.
+    /// The index of the last snapshot record that was appended, whether or not it is durable.
     pub(super) snapshot_appended: Index,
-    /// Where the entries lie.
+    /// The position of each entry in the segments.
     pub(super) log: EntryIndex,
-    /// Bytes of all frames that were given to the disk since the log was opened.
+    /// The number of bytes flushed since the WAL was opened.
     pub(super) bytes_written: u64,
-    /// Bytes of the active segment's head; 0 if it was not looked for.
+    /// The size of the active segment's header in bytes, or 0 if unknown (after recovery).
     pub(super) header_bytes: u64,
-    /// Whether the file holds writes that no sync covers yet.
+    /// Whether the active segment has unsynced writes.
     pub(super) dirty: bool,
-    /// Whether a sync has covered frames of this segment since the last seed in it, so that the next batch begins
-    /// with a seed.
+    /// Whether the next batch must start with a CRC record, because the segment has been synced
+    /// since the last one.
     pub(super) crc_due: bool,
-    /// The failure that ended writing. Nothing is known of the files after it.
+    /// The error that stopped the writer. After an error, the state of the files is unknown.
     pub(super) failed: Option<WalError>,
 }
 
-/// What is known of the next segment.
+/// The preallocation state of the next segment.
 #[derive(Debug)]
 pub(super) enum Spare<F> {
-    /// Not asked for.
+    /// Preallocation has not been requested.
     None,
-    /// [`Wal::needs_segment`] has asked for it.
+    /// [`Wal::needs_segment`] has requested the file from the driver.
     Requested,
-    /// It could not be prepared, and is not requested again until the next segment.
+    /// Preallocation failed, and is not requested again until the next rollover.
     Failed,
-    /// There.
+    /// The preallocated file is ready to use.
     Ready(F),
 }
 
-/// A file that the log will need: create it with [`Disk::create`] and sync it, off the writer's thread, then hand
-/// it to [`Wal::supply_segment`].
+/// A request to preallocate the next WAL segment. The driver creates the file with [`Disk::create`]
+/// and syncs it, off the writer's thread, then passes it to [`Wal::supply_segment`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRequest {
-    /// Its path.
+    /// The path of the file to create.
     pub path: String,
-    /// Its length.
+    /// The size of the file in bytes.
     pub length: u64,
 }
 
-/// Segments that the log has left. To remove one takes some milliseconds, mostly to give back what the system holds of it,
-/// and writes need not wait for that.
+/// Segments that have been detached from the WAL and await deletion. Deleting one takes
+/// milliseconds, mostly to free its page cache, so it is done separately to avoid delaying writes.
 #[derive(Debug)]
 pub struct Purge<F> {
     directory: String,
@@ -96,12 +97,13 @@ pub struct Purge<F> {
 }
 
 impl<F> Purge<F> {
-    /// How many are still there.
+    /// Returns the number of segments that have not been deleted yet.
     pub fn remaining(&self) -> usize {
         self.segments.len()
     }
 
-    /// Removes the oldest one, durably, so that no crash leaves a gap in the sequence.
+    /// Deletes the oldest segment and syncs the directory, so that a crash cannot leave a gap in
+    /// the sequence.
     pub fn step(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
         let Some(segment) = self.segments.pop_front() else {
             return Ok(());
@@ -179,12 +181,13 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Adds a write: its snapshot record, then its entries, then its hard state. Nothing is durable, nor even
-    /// written, before [`Wal::sync`] or [`Wal::flush`]; a batch is several appends and one of these.
+    /// Buffers a write: first its snapshot record, then its entries, then its hard state. The data
+    /// reaches the file on the next [`Wal::flush`] or [`Wal::sync`], so several appends can share
+    /// one group commit.
     ///
     /// # Panics
-    ///
-    /// If the entries leave a gap after the log, or their terms go back: that is the caller's bug.
+    /// Panics if the entries leave a gap in the log or their terms decrease, which is a bug in the
+    /// caller.
     pub fn append(&mut self, write: &Write) -> Result<(), WalError> {
         self.check_failed()?;
         if write.entries.is_empty() && write.hard_state.is_none() && write.snapshot.is_none() {
@@ -228,22 +231,24 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Writes what was appended, in one call to the disk. It survives the end of the process, not a power loss.
+    /// Writes the buffered records with a single disk write. They then survive a process crash, but
+    /// not a power loss.
     pub fn flush(&mut self) -> Result<(), WalError> {
         self.check_failed()?;
         let result = self.try_flush();
         self.record_failure(result)
     }
 
-    /// Writes what was appended and makes everything durable. What was appended before is safe when this returns.
+    /// Flushes and fsyncs. On success, all earlier appends are durable.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_failed()?;
         let result = self.try_sync();
         self.record_failure(result)
     }
 
-    /// Asks, once per segment, for the next one, when it is time to prepare it. Without an answer the log makes its
-    /// own when it must, and the writer waits for that.
+    /// Returns a request to preallocate the next segment, once per segment, when the active one is
+    /// a quarter full. If no file is supplied in time, the writer blocks to allocate one at
+    /// rollover.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         let due = self.position() >= self.options.segment_bytes / 4;
         if !due || !matches!(self.spare, Spare::None) || self.failed.is_some() {
@@ -256,7 +261,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Takes the file that [`Wal::needs_segment`] asked for: all zeros, allocated and synced.
+    /// Accepts the file that [`Wal::needs_segment`] requested. It must be allocated, zero-filled
+    /// and synced.
     pub fn supply_segment(&mut self, file: D::File) {
         self.spare = Spare::Ready(file);
     }
@@ -270,9 +276,9 @@ impl<D: Disk> Wal<D> {
         &self.options
     }
 
-    /// Deletes segments, oldest first, that hold nothing but what lies before `index`, as long as more than `keep`
-    /// are left. The log never goes behind the last snapshot record that recovery could begin at, whatever `index`
-    /// is. Answers how many segments went.
+    /// Deletes the oldest segments that contain only entries before `index`, retaining at least
+    /// `keep` segments, and returns the number deleted. `index` is capped at the last snapshot
+    /// record that recovery can start from.
     pub fn purge_before(&mut self, index: Index, keep: usize) -> Result<usize, WalError> {
         let mut purge = self.detach_before(index, keep)?;
         let count = purge.remaining();
@@ -283,11 +289,12 @@ impl<D: Disk> Wal<D> {
         Ok(count)
     }
 
-    /// The same, but the files are left to the caller to remove.
+    /// Like [`Wal::purge_before`], but returns the segments for the caller to delete.
     pub fn detach_before(&mut self, index: Index, keep: usize) -> Result<Purge<D::File>, WalError> {
         self.check_failed()?;
         let index = index.min(self.snapshot_durable);
-        // Recovery from a snapshot at `index` begins in the last segment whose first index is not above it.
+        // Recovery from a snapshot at `index` starts in the last segment whose first index is at
+        // most `index`.
         let begin = self
             .segments
             .iter()
@@ -302,17 +309,20 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// The last index in the log, or under it when it is empty.
+    /// Returns the index of the last entry or, if there are no entries, of the snapshot that the
+    /// log starts after.
     pub fn last_index(&self) -> Index {
         self.log.last()
     }
 
-    /// The first index that [`Wal::read_entries`] can answer, if there is an entry at all.
+    /// Returns the first index that [`Wal::read_entries`] can read, or `None` if there are no
+    /// entries.
     pub fn first_index(&self) -> Option<Index> {
         self.log.range().map(|(first, _)| first)
     }
 
-    /// About how many bytes of log there are from the entry at `index` on: what recovery would have to replay.
+    /// Returns the approximate size of the WAL from the entry at `index` on, which is the amount
+    /// that recovery would replay.
     pub fn bytes_from(&self, index: Index) -> u64 {
         let Some(span) = self.log.spans_from(index).first() else {
             return 0;
@@ -325,18 +335,19 @@ impl<D: Disk> Wal<D> {
         bytes + self.encoder.frames().len() as u64 - span.position.offset
     }
 
-    /// How many bytes were written since the log was opened; for metrics.
+    /// Returns the number of bytes flushed since the WAL was opened, for metrics.
     pub fn bytes_written(&self) -> u64 {
         self.bytes_written
     }
 
-    /// How many segments there are.
+    /// Returns the number of segments.
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }
 
-    /// Adds a snapshot record. One that starts the log anew gets its commit index with it, before any entry, so
-    /// that wherever a crash cuts the log, the record holds or is the last thing in it.
+    /// Appends a snapshot record. If the snapshot resets the log, a hard state that commits it
+    /// follows immediately, before any entry. After a crash, the record is therefore either
+    /// committed or the last record in the WAL.
     fn append_snapshot(&mut self, snapshot: &SnapshotRecord, state: HardState) {
         self.encoder.snapshot(snapshot);
         self.snapshot_appended = snapshot.index;
@@ -350,7 +361,8 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Ends writing because something has failed that goes with it.
+    /// Stops the writer permanently, because an operation that the WAL depends on failed with
+    /// `error`.
     pub(crate) fn fail(&mut self, error: &WalError) {
         self.failed.get_or_insert_with(|| error.clone());
     }
@@ -367,10 +379,12 @@ impl<D: Disk> Wal<D> {
     }
 
     fn active(&self) -> &Segment<D::File> {
-        self.segments.last().expect("a log has a segment")
+        self.segments
+            .last()
+            .expect("a WAL has at least one segment")
     }
 
-    /// Where the next frame goes in the active segment.
+    /// Returns the offset of the next frame in the active segment.
     fn position(&self) -> u64 {
         self.active().length + self.encoder.frames().len() as u64
     }
@@ -379,7 +393,10 @@ impl<D: Disk> Wal<D> {
         if self.encoder.frames().is_empty() {
             return Ok(());
         }
-        let segment = self.segments.last_mut().expect("a log has a segment");
+        let segment = self
+            .segments
+            .last_mut()
+            .expect("a WAL has at least one segment");
         #[cfg(feature = "museum")]
         segment.rewrite_tail(&self.log)?;
         segment
@@ -395,7 +412,10 @@ impl<D: Disk> Wal<D> {
     fn try_sync(&mut self) -> Result<(), WalError> {
         self.try_flush()?;
         if self.dirty {
-            let segment = self.segments.last_mut().expect("a log has a segment");
+            let segment = self
+                .segments
+                .last_mut()
+                .expect("a WAL has at least one segment");
             let synced = segment.file.sync();
             match synced {
                 Err(_) if museum::strikes(Bug::FailedSyncRepeated) => segment.file.sync()?,
@@ -410,8 +430,8 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Leaves the active segment for a new one. Everything in the old one is durable before the new one has a name,
-    /// and its head and name are before anything is appended to it.
+    /// Switches to a new segment. The old segment is synced before the new one gets its final name,
+    /// and the new header and name are durable before anything is appended.
     fn roll_over(&mut self) -> Result<(), WalError> {
         self.try_sync()?;
         self.encoder.crc_record();
@@ -457,13 +477,13 @@ impl<D: Disk> Wal<D> {
             activate(disk, file, header, &spare, path)
         });
         match activated {
-            // An operator or a cleanup job removed it.
+            // An operator or a cleanup job removed the preallocated file.
             Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
             activated => activated.map(Some),
         }
     }
 
-    /// Allocates the segment `path` while the writer waits.
+    /// Allocates the segment `path` synchronously, blocking the writer.
     fn create_segment(&mut self, path: &str) -> Result<D::File, DiskError> {
         let (temporary, header) = (self.options.path(SPARE_FALLBACK), self.encoder.frames());
         let mut retries = 0;
@@ -481,7 +501,7 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Writes a segment's head into an empty temporary file, syncs it, and gives it its final name.
+/// Writes a segment header into an empty temporary file, syncs the file, and renames it to `path`.
 fn activate<D: Disk>(
     disk: &mut D,
     mut file: D::File,
@@ -495,7 +515,7 @@ fn activate<D: Disk>(
     Ok(file)
 }
 
-/// At most how many bytes of segment a write takes.
+/// Returns an upper bound on the encoded size of `write`.
 fn encoded_bytes_max(write: &Write) -> u64 {
     let entries: usize = write
         .entries
@@ -509,6 +529,6 @@ fn encoded_bytes_max(write: &Write) -> u64 {
             + conf.voters_outgoing.len()
             + conf.learners_next.len()
     });
-    // A seed, a hard state and a snapshot record with 11 bytes a member.
+    // Allow for a CRC record, a hard state, and a snapshot record with 11 bytes per member.
     (entries + 3 * STATE_BYTES_MAX + 11 * members) as u64
 }

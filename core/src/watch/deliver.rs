@@ -1,4 +1,5 @@
-//! How events reach watchers: following the store, and answering a pull.
+//! Event delivery: dispatches new revisions to live watchers, and builds responses when the driver
+//! pulls.
 
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
@@ -6,8 +7,9 @@ use super::*;
 use crate::museum::{self, Bug};
 
 impl Hub {
-    /// The next response of a stream, if it has one. Call it only while the client can take more, and until there is
-    /// none; if that came from reading far enough for one call, [`Hub::ready`] names the stream again.
+    /// Returns the stream's next response, if any. Call this only while the client can accept more,
+    /// and repeat until it returns `None`. If `None` was due to the per-call scan limit,
+    /// [`Hub::ready`] returns the stream again.
     pub fn next(&mut self, id: StreamId, view: &View) -> Option<pb::WatchResponse> {
         let mut rows_left = PULL_ROWS_MAX;
         loop {
@@ -31,13 +33,13 @@ impl Hub {
         }
     }
 
-    /// Shows live watchers what is new in the store.
+    /// Dispatches new revisions to live watchers, scanning about `ADVANCE_ROWS_MAX` rows at most.
     pub(super) fn dispatch_new_revisions(&mut self, view: &View) {
         if view.revision().0 <= self.revision {
             self.lagging = false;
             return;
         }
-        // Pinned before anything is read, so that what comes after these rows cannot go before the next call.
+        // Pin before reading, so that compaction cannot remove later rows before the next call.
         let pin = view.pin_current();
         let target = pin.revision.0;
         if self.index.is_empty() {
@@ -75,9 +77,13 @@ impl Hub {
         }
     }
 
-    /// Goes to the present without looking at what came meanwhile: for a hub without live watchers.
+    /// Advances to the store's current revision without dispatching events. The hub must have no
+    /// live watchers.
     pub(super) fn skip_to_current(&mut self, view: &View) {
-        assert!(self.index.is_empty(), "nobody misses what is skipped");
+        assert!(
+            self.index.is_empty(),
+            "revisions are skipped only without live watchers"
+        );
         let pin = view.pin_current();
         self.revision = self.revision.max(pin.revision.0);
         self.pin = Some(pin);
@@ -85,14 +91,12 @@ impl Hub {
         self.recent.clear();
     }
 
-    /// Gives a watcher that has been shown everything below some revision its place.
+    /// Makes a watcher that is behind live if it has reached the hub's revision, and otherwise
+    /// queues it to catch up.
     pub(super) fn sync_or_queue(&mut self, key: WatcherKey) {
-        let watcher = self
-            .watchers
-            .get_mut(&key)
-            .expect("only a watcher that exists is settled");
+        let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Behind(next) = watcher.state else {
-            panic!("a watcher is settled when it is behind")
+            panic!("the watcher must be behind")
         };
         if next > self.revision {
             watcher.first_revision = next;
@@ -103,8 +107,9 @@ impl Hub {
         }
     }
 
-    /// The store was replaced by one that has forgotten what live watchers have not been shown. They are behind now,
-    /// and will be told when they are pulled; watches of later revisions miss nothing.
+    /// Handles a snapshot that compacted revisions before they were dispatched. Live watchers that
+    /// need those revisions fall behind, and are canceled on a later pull. Watches that start at or
+    /// after `compacted` are unaffected.
     fn on_history_lost(&mut self, compacted: i64) {
         let dispatched = self.revision;
         let next = |watcher: &Watcher| {
@@ -127,7 +132,7 @@ impl Hub {
         self.pin = None;
     }
 
-    /// Lets the live watchers of a row's key have its event.
+    /// Adds the event for `row` to the pending events of each watcher in `found` that wants it.
     fn dispatch_row(&mut self, view: &View, row: StoredRow, found: &[WatcherKey]) {
         let is_interested = |key: &&WatcherKey| {
             let watcher = &self.watchers[key];
@@ -166,7 +171,8 @@ impl Hub {
         }
     }
 
-    /// Makes a live watcher one that reads the history itself.
+    /// Demotes a live watcher to the behind state, in which it reads the history from revision
+    /// `next`.
     pub(super) fn fall_behind(&mut self, key: WatcherKey, next: i64) {
         let watcher = self.watchers.get_mut(&key).expect("a live watcher exists");
         let WatchState::Live(pending) = &watcher.state else {
@@ -177,7 +183,7 @@ impl Hub {
         self.index.remove(&watcher.keys, key);
     }
 
-    /// Makes sure that the watcher's turn comes.
+    /// Adds the watcher to its stream's output queue, unless it is already queued.
     pub(super) fn queue(&mut self, key: WatcherKey) {
         let watcher = self
             .watchers
@@ -190,7 +196,8 @@ impl Hub {
         }
     }
 
-    /// A progress message whose turn has come: everything up to this revision was sent.
+    /// Builds a dequeued progress notification, which promises that all events up to `revision`
+    /// have been sent.
     fn progress(
         &mut self,
         watcher: Option<WatcherKey>,
@@ -198,7 +205,7 @@ impl Hub {
     ) -> Option<pb::WatchResponse> {
         let mut watch_id = NO_WATCH;
         if let Some(key) = watcher {
-            // A watch that was cancelled meanwhile hears nothing.
+            // Drop the notification if the watch was canceled while it was queued.
             let watcher = self.watchers.get_mut(&key)?;
             watcher.progress_queued = false;
             if matches!(watcher.state, WatchState::Compacted) {
@@ -216,7 +223,8 @@ impl Hub {
         })
     }
 
-    /// A watcher's turn: a response if it has one, and its next turn if anything is left.
+    /// Builds the next response for a dequeued watcher, if any, and requeues the watcher if it has
+    /// more to send.
     fn serve(
         &mut self,
         id: StreamId,
@@ -225,7 +233,7 @@ impl Hub {
         rows_left: &mut usize,
     ) -> Option<pb::WatchResponse> {
         let barrier = self.streams[&id].barrier();
-        // A watcher that was cancelled meanwhile has no turn.
+        // Skip a watcher that was canceled while it was queued.
         let watcher = self.watchers.get_mut(&key)?;
         watcher.queued = false;
         let response = match watcher.next_revision() {
@@ -235,8 +243,14 @@ impl Hub {
             },
             _ => None,
         };
-        let watcher = self.watchers.get_mut(&key).expect("a turn ends no watcher");
-        let stream = self.streams.get_mut(&id).expect("a turn ends no stream");
+        let watcher = self
+            .watchers
+            .get_mut(&key)
+            .expect("serving does not remove the watcher");
+        let stream = self
+            .streams
+            .get_mut(&id)
+            .expect("serving does not close the stream");
         if let Some(next) = watcher.next_revision() {
             watcher.queued = true;
             stream.requeue(key, next);
@@ -250,7 +264,8 @@ impl Hub {
         stream.fragments.pop_front()
     }
 
-    /// What waits for a live watcher.
+    /// Builds a response from a live watcher's pending events, up to revision `barrier`. Falls back
+    /// to the history if the events were evicted from the cache.
     fn take_pending(
         &mut self,
         key: WatcherKey,
@@ -261,7 +276,7 @@ impl Hub {
         let watcher = self
             .watchers
             .get_mut(&key)
-            .expect("it is this watcher's turn");
+            .expect("the watcher being served exists");
         let WatchState::Live(pending) = &mut watcher.state else {
             panic!("only a live watcher has pending events")
         };
@@ -279,7 +294,7 @@ impl Hub {
             let shared = self
                 .recent
                 .get(next.number)
-                .expect("the recent events are the newest");
+                .expect("the cache evicts its oldest events first");
             let mut event = shared.event.clone();
             if watcher.prev_kv {
                 event.prev_kv = shared.previous.clone();
@@ -296,7 +311,8 @@ impl Hub {
         })
     }
 
-    /// What the history has for a watcher that is behind, as far as one call reads.
+    /// Builds a response from the history for a watcher that is behind, scanning about `rows_left`
+    /// rows at most.
     fn catch_up(
         &mut self,
         key: WatcherKey,
@@ -307,14 +323,15 @@ impl Hub {
         let watcher = self
             .watchers
             .get_mut(&key)
-            .expect("it is this watcher's turn");
+            .expect("the watcher being served exists");
         let WatchState::Behind(first) = watcher.state else {
             panic!("only a watcher that is behind catches up")
         };
         let last = self.revision.min(barrier);
         let (rows, mut next) = events::read_revisions(view, first, last, *rows_left);
         *rows_left = rows_left.saturating_sub(rows.len().max(1));
-        // Asked after reading: had rows gone before they were read, it would show.
+        // Check the compact revision after reading, to detect a compaction that raced with the
+        // read.
         let compacted = view.compact_revision().0;
         if first < compacted && !museum::strikes(Bug::SlowWatchSkips) {
             watcher.state = WatchState::Compacted;
@@ -353,8 +370,8 @@ impl Hub {
         if next > self.revision {
             self.sync_or_queue(key);
         }
-        // All of this watch up to here is in this response and those before it. etcd reports the
-        // store's revision instead, so a client that resumes from the header skips the rest.
+        // The header revision is the last one that this watch has fully delivered. etcd reports the
+        // store's revision instead, which makes a client that resumes from the header skip events.
         let response = pb::WatchResponse {
             watch_id,
             events: batch.events,
@@ -364,7 +381,7 @@ impl Hub {
     }
 }
 
-/// Events of one response: whole revisions, and not too many.
+/// The events of one response. A batch is limited in size, but never splits a revision.
 pub(super) struct Batch {
     events: Vec<mvccpb::Event>,
     /// The revision of the last event.
@@ -383,7 +400,8 @@ impl Batch {
         }
     }
 
-    /// Whether an event of this revision may come in: one that has begun goes in whole.
+    /// Whether an event of revision `main` fits. The batch's last revision is always completed,
+    /// regardless of the limits.
     pub(super) fn accepts(&self, main: i64) -> bool {
         main == self.last_revision
             || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)

@@ -1,4 +1,4 @@
-//! From rows of the history to events, and the recent events that all watchers of a hub share.
+//! Converts MVCC rows to watch events, and caches recent events for all watchers of a hub.
 
 use std::collections::VecDeque;
 
@@ -9,10 +9,11 @@ use quorate_proto::mvccpb::event::EventType;
 use crate::mvcc::{Row, StoredRow, View};
 use crate::types::Revision;
 
-/// The event of a row.
+/// Decodes an MVCC row into a put or delete event.
 pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
     let row = Row::from(row);
-    let mut kv = mvccpb::KeyValue::decode(row.key_value).expect("the store reads what it wrote");
+    let mut kv =
+        mvccpb::KeyValue::decode(row.key_value).expect("the store holds valid KeyValue messages");
     let mut kind = EventType::Put;
     if row.tombstone {
         kv = mvccpb::KeyValue {
@@ -29,7 +30,8 @@ pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
     }
 }
 
-/// The key as it was before an event; nothing for a creation, or when that revision is compacted.
+/// Returns the `prev_kv` for `event`, or `None` if the event created the key or the previous
+/// revision is compacted.
 pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::KeyValue> {
     let kv = event.kv.as_ref().expect("an event has a key");
     let is_create = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;
@@ -40,8 +42,8 @@ pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::Key
     }
 }
 
-/// The rows of the revisions from `first` to `last`, of which about `rows_max` are read: the last revision is whole.
-/// Also the first revision that was not read.
+/// Reads the rows of revisions `first..=last`, stopping after about `rows_max` rows but never
+/// within a revision. Returns the rows and the first revision that was not read.
 pub(super) fn read_revisions(
     view: &View,
     first: i64,
@@ -56,7 +58,7 @@ pub(super) fn read_revisions(
             .map(|row| (row.main, row.sub))
             .expect("rows_max is not zero");
         next = next.min(main + 1);
-        // The last revision may go on.
+        // The limit may have split the last revision, so read the rest of it.
         let mut incomplete = main <= last;
         while incomplete {
             let more = view.stored_history((main, sub + 1), rows_max);
@@ -69,26 +71,27 @@ pub(super) fn read_revisions(
     (rows, next)
 }
 
-/// An event that at least one watcher of the hub wants.
+/// A decoded event that at least one live watcher wants.
 #[derive(Debug)]
 pub(super) struct CachedEvent {
     pub(super) event: mvccpb::Event,
-    /// Known only if one of these watchers wants it.
+    /// The previous key-value pair. Loaded only if a matching watcher requested `prev_kv`.
     pub(super) previous: Option<mvccpb::KeyValue>,
     bytes: usize,
 }
 
-/// The newest events, up to a number of bytes: read and decoded once for all watchers.
+/// A size-bounded FIFO cache of recent events, so that each event is decoded once for all watchers.
 #[derive(Debug, Default)]
 pub(super) struct EventCache {
     events: VecDeque<CachedEvent>,
-    /// The number of the first of them.
+    /// The sequence number of the oldest cached event.
     first: u64,
     bytes: usize,
 }
 
 impl EventCache {
-    /// Adds an event and answers its number; old ones go when all of them are larger than `bytes_max`.
+    /// Adds an event and returns its sequence number. Evicts older events while the cache exceeds
+    /// `bytes_max`.
     pub(super) fn push(
         &mut self,
         event: mvccpb::Event,
@@ -115,13 +118,13 @@ impl EventCache {
         self.first + self.events.len() as u64 - 1
     }
 
-    /// The event of a number, if it is still there.
+    /// Returns the event with sequence number `number`, unless it has been evicted.
     pub(super) fn get(&self, number: u64) -> Option<&CachedEvent> {
         self.events
             .get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Forgets all events.
+    /// Evicts all events.
     pub(super) fn clear(&mut self) {
         self.first += self.events.len() as u64;
         self.bytes = 0;

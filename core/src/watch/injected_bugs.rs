@@ -1,11 +1,13 @@
-//! Bugs of the museum: what other stores did to their watches, most of it when a snapshot replaced the history.
+//! Injected watch bugs for the simulator. They reproduce bugs from other stores, most of which
+//! occur when a snapshot replaces the history.
 
 use super::{Hub, StreamId, WatchState, stream_of, with_revision};
 use crate::museum::{Bug, strikes};
 use crate::mvcc::View;
 
 impl Hub {
-    /// Spoils the live watches if the store was replaced since they were shown something.
+    /// Applies the enabled bugs to live watchers, if a snapshot has replaced the store since the
+    /// last dispatch.
     pub(super) fn inject_snapshot_bugs(&mut self) {
         if self.pin.as_ref().is_none_or(|pin| pin.holds()) {
             return;
@@ -13,7 +15,10 @@ impl Hub {
         let is_live = |feed: &WatchState| matches!(feed, WatchState::Live(_));
         let live = self.watchers.iter().filter(|(_, it)| is_live(&it.state));
         for key in live.map(|(key, _)| *key).collect::<Vec<_>>() {
-            let watcher = self.watchers.get_mut(&key).expect("it was just there");
+            let watcher = self
+                .watchers
+                .get_mut(&key)
+                .expect("the key was collected from this map");
             let first = watcher.first_revision;
             if first <= self.revision && strikes(Bug::WatchBeginsAgain) {
                 self.fall_behind(key, first);
@@ -26,7 +31,8 @@ impl Hub {
         }
     }
 
-    /// Tells the store's revision as progress, past the events that wait.
+    /// If the bug is enabled, sends a progress notification for the store's revision ahead of the
+    /// queued events.
     pub(super) fn inject_early_progress(&mut self, id: StreamId, view: &View) {
         if strikes(Bug::ProgressBeforeEvents) {
             let progress = super::pb::WatchResponse {

@@ -1,27 +1,31 @@
-//! The watch server: many watch streams over one history.
+//! The watch server: multiplexes watch streams over the MVCC history, with pull-based backpressure.
 //!
-//! A watch is a cursor into the revision-ordered history of the store, not a queue of copies. The [`Hub`] owns the
-//! streams and cursors of one thread of the server, or of one node of the simulator. It never blocks, never calls
-//! back and never drops an event: its driver lets it follow the store ([`Hub::advance`]), asks which streams have
-//! something to say ([`Hub::ready`]) and pulls responses ([`Hub::next`]) only while the client can take more.
+//! A watch is a cursor into the store's revision-ordered history, not a queue of copied events. A
+//! [`Hub`] owns the streams and watches of one server thread, or of one simulated node. It never
+//! blocks, invokes no callbacks and never drops an event. The driver dispatches new revisions with
+//! [`Hub::advance`], finds streams with output with [`Hub::ready`], and pulls responses with
+//! [`Hub::next`] only while the client can accept more.
+//!
+//! A watcher is either *live* or *behind*, which correspond to etcd's synced and unsynced watchers:
 //!
 //! ```text
-//!              advance                      next
-//! history ───► read once ──► index by key ──► Live: pending events, shared between watchers
-//!    │                                        │ too many pending, not pulled for long
+//!              advance
+//! history ───► read once ──► match by key ──► Live: pending events, shared between watchers
+//!    │                                        │ too many pending events, or evicted ones
 //!    │                                        ▼
-//!    └──────────────── read when pulled ────► Behind: a revision, and nothing else
-//!                                             │ has caught up: Live again
-//!                                             │ compaction overtook it: cancelled
+//!    └──────────────── read on pull ────────► Behind: only a revision cursor
+//!                                             │ caught up: Live again
+//!                                             │ cursor compacted: canceled
 //! ```
 //!
-//! So an event costs what it matches, a watcher that is not read costs nothing, and one far behind gets on in slices.
-//! Between [`Hub::advance`] calls the hub pins the store at its revision: a compaction takes nothing away that a live
-//! watcher has not been shown.
+//! The cost of an event is therefore proportional to the watchers that it matches. A watcher whose
+//! client does not read costs nothing, and catches up in bounded batches. Between calls to
+//! [`Hub::advance`], the hub pins the store at its revision, so compaction cannot remove events
+//! that have not been dispatched to live watchers.
 //!
-//! Responses carry the revision in their header; ids and term are the shell's to fill in. A revision of 0 (in the
-//! cancellation of a watch that a compaction overtook) stays 0. Whether a client may watch a key is decided before
-//! [`Hub::handle`]: one that may not is answered with [`Hub::refuse`].
+//! The hub sets only the revision in a response header; the server fills in the IDs and the term. A
+//! cancellation due to compaction has revision 0, which must stay 0. The caller authorizes a watch
+//! before [`Hub::handle`], and calls [`Hub::refuse`] instead if access is denied.
 
 mod deliver;
 mod events;
@@ -51,42 +55,44 @@ use ranges::{KeyRange, WatcherIndex};
 use stream::{QueueItem, Stream};
 use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
 
-/// The id that stands for no watch, or for the whole stream.
+/// The watch ID of a response that applies to no watch, or to the whole stream.
 pub const NO_WATCH: i64 = -1;
-/// Revisions in one response at most; a client that catches up gets several responses.
+/// The maximum number of revisions in one response. A watch that catches up gets several responses.
 pub const RESPONSE_REVISIONS_MAX: usize = 1000;
-/// Answers to requests that may wait on one stream; then the driver must not read on ([`Hub::accepts`]).
+/// The maximum number of control and progress responses queued on one stream. At this limit, the
+/// driver must stop reading the stream's requests (see [`Hub::accepts`]).
 pub const QUEUED_RESPONSES_MAX: usize = 128;
-/// The shortest progress interval.
+/// The minimum interval between periodic progress notifications.
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Events that may wait for a live watcher; with more it is behind.
+/// The maximum number of pending events of a live watcher. With more, the watcher falls behind.
 const PENDING_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// Events that are kept for live watchers that do not read at once.
+/// The maximum size of the event cache that live watchers share.
 const RECENT_BYTES_MAX: usize = 16 << 20;
-/// They are no more than so many of the longest responses hold.
+/// The event cache is also limited to the size of this many maximum-size responses.
 const RECENT_RESPONSES: usize = 8;
-/// Rows that one [`Hub::advance`] looks at before it lets others on.
+/// The number of rows that one [`Hub::advance`] call scans before it yields to other work.
 const ADVANCE_ROWS_MAX: usize = if cfg!(test) { 8 } else { 16_384 };
-/// Rows that one [`Hub::next`] looks at before it lets others on.
+/// The number of rows that one [`Hub::next`] call scans before it yields to other work.
 const PULL_ROWS_MAX: usize = if cfg!(test) { 3 } else { 2048 };
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-/// Names a stream within a hub; never used again.
+/// Identifies a stream within a hub. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
 /// The configuration of a hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HubConfig {
-    /// A response of this size is split for watches that asked for it, and a response that catches up ends at about
-    /// this size: `--max-request-bytes` and 512 KiB.
+    /// The response size limit in bytes: `--max-request-bytes` plus 512 KiB. Larger responses are
+    /// fragmented if the watch requested it, and catch-up batches end at about this size.
     pub response_bytes_max: usize,
-    /// `--watch-progress-notify-interval`; raised to [`PROGRESS_INTERVAL_MIN`], and by up to a tenth for each stream.
+    /// The value of `--watch-progress-notify-interval`. It is raised to at least
+    /// [`PROGRESS_INTERVAL_MIN`], and each stream adds up to 10% of jitter.
     pub progress_interval: Duration,
-    /// Everything random comes from here.
+    /// The seed for the jitter, which is the hub's only randomness.
     pub seed: u64,
 }
 
@@ -96,29 +102,30 @@ pub struct Hub {
     config: HubConfig,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherKey, Watcher>,
-    /// The live watchers by key.
+    /// The live watchers, indexed by key range.
     index: WatcherIndex,
-    /// Live watchers have been shown everything up to this revision.
+    /// The last revision whose events have been dispatched to live watchers.
     revision: i64,
-    /// Keeps the rows above that revision, while there are live watchers.
+    /// Protects the rows after `revision` from compaction while there are live watchers.
     pin: Option<Pin>,
-    /// Whether the store is known to be further.
+    /// Whether the store is known to have revisions that have not been dispatched yet.
     lagging: bool,
     recent: EventCache,
-    /// Events that wait for live watchers: without any, the recent events are of no use.
+    /// The total number of pending events of live watchers. At zero, the event cache can be
+    /// cleared.
     pending: usize,
-    /// Watchers that a compaction overtook, and that their clients have not canceled yet.
+    /// The number of watchers that were canceled by compaction, but not yet by their clients.
     compacted: usize,
-    /// Streams that have something to say since they were last named by [`Hub::ready`].
+    /// The streams that have had new output since [`Hub::ready`] last returned them.
     ready: Vec<StreamId>,
-    /// Streams with watches that want progress, by their next tick.
+    /// The progress timers of streams that have `progress_notify` watches, ordered by deadline.
     ticks: BTreeSet<(Time, StreamId)>,
     streams_opened: u64,
     watchers_created: u64,
 }
 
 impl Hub {
-    /// A hub without streams.
+    /// Creates a hub without streams.
     pub fn new(mut config: HubConfig) -> Self {
         config.progress_interval = config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         Self {
@@ -153,7 +160,7 @@ impl Hub {
         id
     }
 
-    /// Forgets a stream and its watches.
+    /// Closes a stream and removes its watches.
     pub fn close(&mut self, id: StreamId) {
         let Some(stream) = self.streams.remove(&id) else {
             return;
@@ -166,15 +173,17 @@ impl Hub {
         }
     }
 
-    /// Whether the next request of a stream may be handled: no more than [`ANSWERS_WAITING_MAX`] answers wait for
-    /// the client. A driver that pulls what it can first, and then stops reading requests, is always right.
+    /// Whether the stream can accept another request, which requires fewer than
+    /// [`QUEUED_RESPONSES_MAX`] queued responses. For backpressure, the driver should pull as many
+    /// responses as it can, and stop reading requests while this is false.
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
             .is_some_and(|stream| stream.queued_responses() < QUEUED_RESPONSES_MAX)
     }
 
-    /// Takes a request of the client. One without a known content is ignored, as is one on a closed stream.
+    /// Handles a client's create, cancel or progress request. Requests of an unknown type, or on a
+    /// closed stream, are ignored.
     pub fn handle(&mut self, now: Time, id: StreamId, request: pb::WatchRequest, view: &View) {
         if !self.streams.contains_key(&id) {
             return;
@@ -187,7 +196,8 @@ impl Hub {
         }
     }
 
-    /// Answers a creation that `error` forbids, instead of [`Hub::handle`]. The stream lives on.
+    /// Rejects a create request with `error`. Call this instead of [`Hub::handle`]. The stream
+    /// stays open.
     pub fn refuse(
         &mut self,
         id: StreamId,
@@ -212,8 +222,8 @@ impl Hub {
         );
     }
 
-    /// Lets live watchers see what is new in the store, and does what is due by time. Call it when the store has
-    /// advanced, and at the deadline.
+    /// Dispatches new revisions to live watchers and fires expired progress timers. Call this when
+    /// the store's revision changes, and at [`Hub::deadline`].
     pub fn advance(&mut self, now: Time, view: &View) {
         self.dispatch_new_revisions(view);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
@@ -222,8 +232,9 @@ impl Hub {
         }
     }
 
-    /// The streams that have something to say, or may have, since they were last named here. A stream that cannot take
-    /// it now pulls later, without being named again.
+    /// Returns the streams that may have new output since they were last returned. A stream is not
+    /// returned again for the same output, so a driver whose client is blocked must remember to
+    /// pull later.
     pub fn ready(&mut self) -> Vec<StreamId> {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
@@ -235,7 +246,8 @@ impl Hub {
         ready
     }
 
-    /// When to call [`Hub::advance`] and to look at [`Hub::ready`] at the latest, even if the store does not advance.
+    /// Returns the time by which the driver must call [`Hub::advance`] and [`Hub::ready`], even if
+    /// the store does not change.
     pub fn deadline(&self) -> Time {
         if self.lagging || !self.ready.is_empty() {
             return Time(0);
@@ -243,26 +255,28 @@ impl Hub {
         self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
     }
 
-    /// Whether it must be told when the store advances: for its watches, and for the rows that it kept for the last ones.
-    /// [`Hub::handle`] may change that.
+    /// Whether the driver must call [`Hub::advance`] when the store changes, either to serve
+    /// watches or to release the pin that removed watches left behind. [`Hub::handle`] can change
+    /// the result.
     pub fn follows_store(&self) -> bool {
         !self.watchers.is_empty() || self.pin.is_some()
     }
 
-    /// How many watches there are, and how many of them are behind (etcd's `watcher_total`, `slow_watcher_total`).
+    /// Returns the total number of watches and the number that are behind (etcd's `watcher_total`
+    /// and `slow_watcher_total`).
     pub fn watchers(&self) -> (usize, usize) {
         // Every live watcher is in the index.
         let behind = self.watchers.len() - self.index.len() - self.compacted;
         (self.watchers.len(), behind)
     }
 
-    /// How many events wait for their streams to be pulled, those of watches that are behind left out: they have not
-    /// been read yet.
+    /// Returns the number of events that are waiting to be pulled. Watches that are behind are
+    /// excluded, because their events have not been read yet.
     pub fn events_pending(&self) -> usize {
         self.pending
     }
 
-    /// How many revisions the watch that is most behind has yet to look at.
+    /// Returns the number of revisions that the slowest watch has yet to scan.
     pub fn lag(&self) -> u64 {
         let behind = self.watchers.values().map(|watcher| match watcher.state {
             WatchState::Behind(from) => u64::try_from(self.revision + 1 - from).unwrap_or(0),
@@ -271,7 +285,8 @@ impl Hub {
         behind.max().unwrap_or(0)
     }
 
-    /// The first revision that a watch may still be told of. `None` if it is over, or while a response is sent in parts.
+    /// Returns the lowest revision that the watch may still deliver. Returns `None` if the watch is
+    /// canceled or unknown, or while the stream is sending a fragmented response.
     pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
         let stream = self.streams.get(&id).filter(|it| it.fragments.is_empty())?;
         let watcher = &self.watchers[stream.watches.get(&watch_id)?];
@@ -282,7 +297,7 @@ impl Hub {
             .or(is_live.then_some(next_undispatched))
     }
 
-    /// Checks every invariant; panics with the name of the one that does not hold.
+    /// Checks the hub's invariants, and panics with the name of the first one that is violated.
     pub fn check(&self) {
         let (mut pending, mut live, mut compacted) = (0, 0, 0);
         for (key, watcher) in &self.watchers {
@@ -309,7 +324,7 @@ impl Hub {
                     let dispatched = events.iter().all(|event| {
                         event.main >= watcher.first_revision && event.main <= self.revision
                     });
-                    assert!(dispatched, "pending_events_are_shown_and_wanted");
+                    assert!(dispatched, "pending_events_are_dispatched_and_in_range");
                 }
                 WatchState::Behind(next) => assert!(
                     *next <= self.revision,
@@ -336,12 +351,15 @@ impl Hub {
         let Some(keys) = KeyRange::parse(&request.key, &request.range_end) else {
             return self.reject(id, EMPTY_RANGE, view);
         };
-        let stream = self.streams.get_mut(&id).expect("handled above");
+        let stream = self
+            .streams
+            .get_mut(&id)
+            .expect("the caller checked that the stream is open");
         let Some(watch_id) = stream.allocate_id(request.watch_id) else {
             return self.reject(id, DUPLICATE_ID, view);
         };
         if self.index.is_empty() {
-            // No watch looks for what came meanwhile.
+            // Without live watchers, the undispatched revisions can be skipped.
             self.skip_to_current(view);
         }
         let current = view.revision().0;
@@ -349,7 +367,10 @@ impl Hub {
         self.watchers_created += 1;
         self.watchers
             .insert(key, Watcher::new(id, watch_id, keys, request, current));
-        let stream = self.streams.get_mut(&id).expect("handled above");
+        let stream = self
+            .streams
+            .get_mut(&id)
+            .expect("the caller checked that the stream is open");
         stream.watches.insert(watch_id, key);
         if request.progress_notify {
             stream.progress_watches += 1;
@@ -365,7 +386,10 @@ impl Hub {
     }
 
     fn cancel(&mut self, id: StreamId, watch_id: i64, view: &View) {
-        let stream = self.streams.get_mut(&id).expect("handled above");
+        let stream = self
+            .streams
+            .get_mut(&id)
+            .expect("the caller checked that the stream is open");
         let Some(key) = stream.watches.remove(&watch_id) else {
             return;
         };
@@ -379,7 +403,8 @@ impl Hub {
         self.enqueue(id, QueueItem::Control(Box::new(canceled)));
     }
 
-    /// Answers with progress of the whole stream if all its watches are live; else it says nothing at all.
+    /// Handles a progress request. Queues a stream-wide progress notification if all of the
+    /// stream's watches are synced, and otherwise sends no response.
     fn request_progress(&mut self, id: StreamId, view: &View) {
         self.dispatch_new_revisions(view);
         #[cfg(feature = "museum")]
@@ -414,7 +439,10 @@ impl Hub {
     }
 
     fn schedule_tick(&mut self, now: Time, id: StreamId) {
-        let stream = self.streams.get_mut(&id).expect("the stream has watches");
+        let stream = self
+            .streams
+            .get_mut(&id)
+            .expect("a stream with watches is open");
         if stream.tick_at.is_none() {
             let at = stream.next_tick(now);
             stream.tick_at = Some(at);
@@ -422,7 +450,8 @@ impl Hub {
         }
     }
 
-    /// Tells progress to watches that asked for it and got nothing since the last tick.
+    /// Queues a progress notification for each `progress_notify` watch that has received no events
+    /// since the last tick.
     fn tick(&mut self, now: Time, id: StreamId) {
         let stream = stream_of(&mut self.streams, id);
         stream.tick_at = None;
@@ -434,7 +463,7 @@ impl Hub {
             let watcher = self
                 .watchers
                 .get_mut(&key)
-                .expect("a watch of a stream exists");
+                .expect("every watch of a stream has a watcher");
             if !watcher.progress_notify {
                 continue;
             }
@@ -454,12 +483,12 @@ impl Hub {
         self.schedule_tick(now, id);
     }
 
-    /// Ends a watcher.
+    /// Removes a watcher from the hub and from the key index, and returns it.
     fn remove_watcher(&mut self, key: WatcherKey) -> Watcher {
         let watcher = self
             .watchers
             .remove(&key)
-            .expect("a watch of a stream exists");
+            .expect("every watch of a stream has a watcher");
         if let WatchState::Live(pending) = &watcher.state {
             self.pending -= pending.len();
             self.index.remove(&watcher.keys, key);
@@ -497,7 +526,7 @@ fn with_revision(revision: i64) -> pb::WatchResponse {
     }
 }
 
-/// A fixed scrambling of 64 bits (the finalizer of splitmix64).
+/// Mixes 64 bits deterministically with the SplitMix64 finalizer.
 fn splitmix64(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

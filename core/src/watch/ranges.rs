@@ -1,9 +1,9 @@
-//! Which watchers a key concerns: an exact map for single keys, an interval tree for ranges.
+//! An index from keys to watchers: a map for single keys, and an interval tree for ranges.
 //!
-//! Watchers of equal keys share one entry. The interval tree is a treap: a binary tree ordered by range, balanced by
-//! priorities, where each node knows the furthest end below it, so that looking a key up costs O(log ranges + hits).
-//! A map cut at every range boundary would be simpler, but nested ranges make it quadratic. The priorities come from a
-//! counter through a fixed mix: equal histories make equal trees.
+//! Watchers with the same key or range share an entry. The interval tree is a treap ordered by
+//! range, in which each node stores the maximum range end of its subtree, so a lookup costs O(log
+//! ranges + hits). A map split at every range boundary would be simpler, but is quadratic for
+//! nested ranges. Treap priorities are a hash of a counter, which makes the tree deterministic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +11,12 @@ use bytes::Bytes;
 
 use super::watcher::WatcherKey;
 
-/// Where a range ends, exclusive.
+/// The exclusive end of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RangeEnd {
-    /// Before this key.
+    /// The range ends just before this key.
     Excluded(Bytes),
-    /// Nowhere.
+    /// The range has no upper bound.
     Unbounded,
 }
 
@@ -29,17 +29,17 @@ impl RangeEnd {
     }
 }
 
-/// The keys of a watcher.
+/// The keys that a watcher observes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum KeyRange {
-    /// This one.
+    /// A single key.
     Key(Bytes),
-    /// From this one on, up to the end.
+    /// A half-open range of keys.
     Range(Bytes, RangeEnd),
 }
 
 impl KeyRange {
-    /// Reads the two fields of a request; `None` for a range that can hold no key.
+    /// Parses the `key` and `range_end` of a watch request. Returns `None` if the range is empty.
     pub(super) fn parse(key: &[u8], range_end: &[u8]) -> Option<Self> {
         let start = Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
         match range_end {
@@ -61,7 +61,7 @@ impl KeyRange {
     }
 }
 
-/// Watchers by key.
+/// Finds the watchers whose key or range matches a given key.
 #[derive(Debug, Default)]
 pub(super) struct WatcherIndex {
     keys: BTreeMap<Bytes, BTreeSet<WatcherKey>>,
@@ -93,7 +93,7 @@ impl WatcherIndex {
                 let watchers = self
                     .keys
                     .get_mut(key)
-                    .expect("an indexed watcher has its key there");
+                    .expect("the key of an indexed watcher is in the map");
                 let removed = watchers.remove(&watcher);
                 if watchers.is_empty() {
                     self.keys.remove(key);
@@ -106,7 +106,7 @@ impl WatcherIndex {
         self.watchers -= 1;
     }
 
-    /// Adds the watchers of a key.
+    /// Appends the watchers that match `key` to `found`.
     pub(super) fn find(&self, key: &[u8], found: &mut Vec<WatcherKey>) {
         found.extend(self.keys.get(key).into_iter().flatten());
         self.ranges.find(self.ranges.root, key, found);
@@ -120,7 +120,7 @@ struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: Link,
-    /// Nodes ever made: the source of priorities.
+    /// The number of nodes ever created, which is hashed to get treap priorities.
     nodes_created: u64,
 }
 
@@ -128,7 +128,7 @@ struct IntervalTree {
 struct Node {
     start: Bytes,
     end: RangeEnd,
-    /// The furthest end in this subtree.
+    /// The maximum range end in this subtree.
     max_end: RangeEnd,
     priority: u64,
     left: Link,
@@ -212,10 +212,10 @@ impl IntervalTree {
             return at;
         }
         self.nodes.push(node);
-        u32::try_from(self.nodes.len() - 1).expect("ranges of one hub fit 32 bits")
+        u32::try_from(self.nodes.len() - 1).expect("a hub has fewer than 2^32 ranges")
     }
 
-    /// Parts a subtree into what is below a range and what is above it.
+    /// Splits a subtree into the nodes that sort before `(start, end)` and the remaining nodes.
     fn split(&mut self, at: Link, start: &Bytes, end: &RangeEnd) -> (Link, Link) {
         let Some(here) = at else { return (None, None) };
         let node = self.node(here);
@@ -232,7 +232,7 @@ impl IntervalTree {
         }
     }
 
-    /// Joins two subtrees, all of `left` being below all of `right`.
+    /// Merges two subtrees. Every node in `left` must sort before every node in `right`.
     fn join(&mut self, left: Link, right: Link) -> Link {
         let (Some(low), Some(high)) = (left, right) else {
             return left.or(right);
@@ -248,9 +248,9 @@ impl IntervalTree {
         }
     }
 
-    /// Takes one node out of a subtree.
+    /// Removes the node for `(start, end)` from a subtree, and returns the subtree's new root.
     fn unlink(&mut self, at: Link, start: &Bytes, end: &RangeEnd) -> Link {
-        let here = at.expect("the range was located");
+        let here = at.expect("the range is in the tree");
         let node = self.node(here);
         match (start, end).cmp(&(&node.start, &node.end)) {
             std::cmp::Ordering::Equal => return self.join(node.left, node.right),

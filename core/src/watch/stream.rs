@@ -1,4 +1,4 @@
-//! One watch stream: its watches, and what it has to say, in order.
+//! The state of one watch stream: its watches and its ordered output queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,50 +10,54 @@ use crate::types::Time;
 
 use super::watcher::WatcherKey;
 
-/// What the ids and the term, which the shell fills in, add to a header at most.
+/// An upper bound on the header bytes that the server adds later: the cluster ID, member ID and
+/// term.
 const HEADER_RESERVE_BYTES: usize = 33;
 
-/// A stream.
+/// A watch stream and its pending output.
 ///
 /// ```text
-/// parts     rest of a response that is being sent in fragments; goes first
-/// queue     Control  Events(w1)  Progress(7)  Events(w2)  Control ..      goes in this order
+/// fragments   the rest of a fragmented response; sent first
+/// queue       Control  Events(w1)  Progress(7)  Events(w2)  Control ..    sent in order
 /// ```
 ///
-/// `Events` stands for all that its watcher has when it comes to the front, but for what is above the revision of a
-/// `Progress` in the queue: that comes after it.
+/// An `Events` item is a placeholder for the events that its watcher has when the item is dequeued.
+/// A queued `Progress` item is a barrier: events with a higher revision are deferred until it has
+/// been sent.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// By the id that the client knows.
+    /// The stream's watchers, by client-visible watch ID.
     pub(super) watches: BTreeMap<i64, WatcherKey>,
-    /// The next id given out, unless it is taken.
+    /// The next watch ID to assign automatically. IDs that are in use are skipped.
     next_id: i64,
     pub(super) fragments: VecDeque<pb::WatchResponse>,
     queue: VecDeque<QueueItem>,
-    /// Watchers that wait for the first `Progress`: what they have is above it.
+    /// Watchers that wait for the first `Progress` item to be sent, because their next event has a
+    /// higher revision.
     deferred: Vec<WatcherKey>,
-    /// The revisions of the `Progress` items in the queue, which never fall.
+    /// The revisions of the queued `Progress` items, in nondecreasing order.
     barriers: VecDeque<i64>,
     /// The number of `Control` items in the queue.
     controls: usize,
-    /// Whether the hub's list of ready streams names this one.
+    /// Whether this stream is in the hub's ready list.
     pub(super) is_ready: bool,
     opened: Time,
     progress_interval: Duration,
-    /// Watches with progress_notify.
+    /// The number of watches that requested `progress_notify`.
     pub(super) progress_watches: usize,
-    /// When their next tick is scheduled.
+    /// The deadline of the stream's progress timer, if it is running.
     pub(super) tick_at: Option<Time>,
 }
 
-/// Something to say.
+/// An item in a stream's output queue.
 #[derive(Debug)]
 pub(super) enum QueueItem {
-    /// Answers a request.
+    /// The response to a create or cancel request.
     Control(Box<pb::WatchResponse>),
-    /// A watcher has something.
+    /// A watcher that may have events to send.
     Events(WatcherKey),
-    /// Everything up to this revision has been said, by one watch or by the whole stream.
+    /// A progress notification for one watcher, or for the whole stream if `watcher` is `None`. All
+    /// events up to `revision` are sent before it.
     Progress {
         watcher: Option<WatcherKey>,
         revision: i64,
@@ -78,7 +82,8 @@ impl Stream {
         }
     }
 
-    /// The id for a new watch: the one wished for, or with 0 the next free one; `None` if it is taken.
+    /// Returns the ID for a new watch: `requested`, or the next free ID if `requested` is 0.
+    /// Returns `None` if the requested ID is in use.
     pub(super) fn allocate_id(&mut self, requested: i64) -> Option<i64> {
         if requested != 0 {
             return (!self.watches.contains_key(&requested)).then_some(requested);
@@ -96,7 +101,7 @@ impl Stream {
             QueueItem::Progress { revision, .. } => {
                 assert!(
                     self.barriers.back().is_none_or(|last| last <= revision),
-                    "progress never falls"
+                    "progress revisions never decrease"
                 );
                 self.barriers.push_back(*revision);
             }
@@ -105,7 +110,8 @@ impl Stream {
         self.queue.push_back(item);
     }
 
-    /// Puts a watcher back that has something more, from the revision `next` on.
+    /// Requeues a watcher that has more events, starting at revision `next`. The events stay on the
+    /// correct side of any queued progress notification.
     pub(super) fn requeue(&mut self, watcher: WatcherKey, next: i64) {
         match self.barriers.front() {
             None => self.queue.push_back(QueueItem::Events(watcher)),
@@ -114,7 +120,7 @@ impl Stream {
         }
     }
 
-    /// Puts a watcher back that had no turn.
+    /// Returns a watcher that was dequeued but not served to the front of the queue.
     pub(super) fn push_front(&mut self, watcher: WatcherKey) {
         self.queue.push_front(QueueItem::Events(watcher));
     }
@@ -134,17 +140,17 @@ impl Stream {
         Some(item)
     }
 
-    /// The revision up to which watchers may speak now.
+    /// Returns the highest revision that may be sent before the next queued progress notification.
     pub(super) fn barrier(&self) -> i64 {
         self.barriers.front().copied().unwrap_or(i64::MAX)
     }
 
-    /// Answers that wait, of either kind: the bound is on their sum.
+    /// Returns the number of queued control and progress responses, which share one limit.
     pub(super) fn queued_responses(&self) -> usize {
         self.controls + self.barriers.len()
     }
 
-    /// Whether a watcher has its turn in the queue; panics if it has two.
+    /// Whether `watcher` is queued or deferred. Panics if it appears more than once.
     pub(super) fn has_queued(&self, watcher: WatcherKey) -> bool {
         let count = self
             .queue
@@ -152,7 +158,7 @@ impl Stream {
             .filter(|item| matches!(item, QueueItem::Events(key) if *key == watcher))
             .count();
         let count = count + self.deferred.iter().filter(|key| **key == watcher).count();
-        assert!(count <= 1, "watcher_has_one_turn: {watcher:?}");
+        assert!(count <= 1, "watcher_is_queued_at_most_once: {watcher:?}");
         count == 1
     }
 
@@ -160,7 +166,8 @@ impl Stream {
         self.fragments.is_empty() && self.queue.is_empty()
     }
 
-    /// The first tick after `now`: ticks are counted from the opening of the stream.
+    /// Returns the first progress tick after `now`. Ticks are aligned to the time when the stream
+    /// was opened.
     pub(super) fn next_tick(&self, now: Time) -> Time {
         let interval = self.progress_interval.as_nanos();
         let elapsed = now.since(self.opened).as_nanos();
@@ -169,8 +176,8 @@ impl Stream {
     }
 }
 
-/// Splits a response that is too large, event by event; a single event is never split. All parts but the last are
-/// marked as fragments.
+/// Splits an oversized response at event boundaries. All parts except the last have the `fragment`
+/// flag set.
 pub(super) fn fragments(
     mut response: pb::WatchResponse,
     bytes_max: usize,

@@ -1,4 +1,4 @@
-//! One watch: what it wants, and how far it has come.
+//! The state of one watch: its key range, its options and its cursor.
 
 use std::collections::VecDeque;
 
@@ -9,14 +9,14 @@ use super::StreamId;
 use super::ranges::KeyRange;
 use crate::museum::{self, Bug};
 
-/// Names a watcher within a hub; never used again, unlike the ids that clients see.
+/// Identifies a watcher within a hub. Unlike client-visible watch IDs, keys are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatcherKey(pub(super) u64);
 
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) stream: StreamId,
-    /// The id that the client knows.
+    /// The client-visible watch ID.
     pub(super) id: i64,
     pub(super) keys: KeyRange,
     no_put: bool,
@@ -24,41 +24,46 @@ pub(super) struct Watcher {
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
-    /// No event was sent since the last progress tick.
+    /// Whether no event has been sent since the last progress tick.
     pub(super) idle: bool,
-    /// Whether a progress message of its own waits in the queue: one is enough.
+    /// Whether a progress notification for this watcher is already queued. At most one is queued at
+    /// a time.
     pub(super) progress_queued: bool,
-    /// No event before this revision concerns it.
+    /// The lowest revision that this watcher may receive events for.
     pub(super) first_revision: i64,
-    /// Progress below this revision would say nothing that it asked for.
+    /// The lowest revision that a progress notification may report: the start revision, or the
+    /// store's revision at creation if that is higher.
     pub(super) progress_min: i64,
-    /// Whether its stream's queue holds an item for it; always so while anything is left to be sent.
+    /// Whether the stream's queue has an item for this watcher. Always true while there is
+    /// something to send.
     pub(super) queued: bool,
     pub(super) state: WatchState,
 }
 
-/// How far a watcher has come.
+/// The delivery state of a watcher.
 #[derive(Debug)]
 pub(super) enum WatchState {
-    /// It is indexed, and has been shown everything up to the hub's revision but these events.
+    /// The watcher is in the key index, and has been sent everything up to the hub's revision
+    /// except these pending events.
     Live(VecDeque<PendingEvent>),
-    /// It is not indexed: it reads the history from this revision on when its stream is pulled, and costs nothing
-    /// until then.
+    /// The watcher is not in the key index. It reads the history from this revision on when its
+    /// stream is pulled, and costs nothing until then.
     Behind(i64),
-    /// A compaction has overtaken it; only its id is left, until the client cancels it.
+    /// The watcher's next revision was compacted. It only reserves its ID until the client cancels
+    /// it.
     Compacted,
 }
 
-/// An event that waits to be sent.
+/// A reference to a cached event that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingEvent {
     pub(super) main: i64,
-    /// Its place among the hub's recent events.
+    /// The event's sequence number in the hub's event cache.
     pub(super) number: u64,
 }
 
 impl Watcher {
-    /// The watcher that a request asks for, when the store is at `current`.
+    /// Creates a watcher for `request`. `current` is the store's current revision.
     pub(super) fn new(
         stream: StreamId,
         id: i64,
@@ -90,12 +95,12 @@ impl Watcher {
         }
     }
 
-    /// Whether progress up to this revision tells something that it asked for.
+    /// Whether `revision` is high enough to be reported to this watcher in a progress notification.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
         self.progress_min <= revision || museum::strikes(Bug::ProgressBeforeStart)
     }
 
-    /// Whether its filters let an event of its keys through.
+    /// Whether the watch's filters allow a delete event (`tombstone`) or a put event.
     pub(super) fn passes_filters(&self, tombstone: bool) -> bool {
         !(if tombstone {
             self.no_delete
@@ -104,7 +109,8 @@ impl Watcher {
         })
     }
 
-    /// The first revision of which something is left to be sent, as far as known.
+    /// Returns the first revision that is pending or still to be scanned, or `None` if there is
+    /// none.
     pub(super) fn next_revision(&self) -> Option<i64> {
         match &self.state {
             WatchState::Live(pending) => pending.front().map(|pending| pending.main),

@@ -1,4 +1,4 @@
-//! What a node gives for backups.
+//! Tests the snapshots that a node streams for backups.
 
 use bytes::Bytes;
 use quorate_core::boundary::{Request, Response};
@@ -10,25 +10,25 @@ use super::cluster::Cluster;
 fn wait_for_snapshot(cluster: &mut Cluster, ticket: u64) -> SharedJob {
     match cluster.response(ticket) {
         Ok(Response::Image(job)) => job,
-        other => panic!("no image: {other:?}"),
+        other => panic!("expected a snapshot: {other:?}"),
     }
 }
 
-/// All of it in the order in which it is sent.
+/// Streams the whole snapshot into a buffer.
 fn stream_to_bytes(job: &SharedJob) -> Bytes {
-    let outline = job.stream_header().expect("the rows are pinned");
+    let outline = job.stream_header().unwrap();
     let mut snapshot = Vec::new();
     let sent = job.stream(&outline, |bytes| {
         snapshot.extend_from_slice(bytes);
         Ok(())
     });
-    sent.expect("the rows are pinned");
+    sent.unwrap();
     assert_eq!(snapshot.len() as u64, outline.bytes);
     snapshot.into()
 }
 
 fn row_count(snapshot: Bytes) -> usize {
-    checkpoint::load(snapshot).expect("whole").rows.count()
+    checkpoint::load(snapshot).unwrap().rows.count()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn backup_waits_for_a_compaction_and_delays_the_next() {
     let pinned_rows = row_count(stream_to_bytes(&job));
     assert!(
         pinned_rows < 600,
-        "{pinned_rows} rows: none that is compacted"
+        "{pinned_rows} rows: the snapshot must exclude compacted rows"
     );
     let ticket = cluster.compact(1, 5000, false);
     cluster.response(ticket).unwrap();
@@ -74,7 +74,7 @@ fn backup_waits_for_a_compaction_and_delays_the_next() {
     assert_eq!(
         row_count(stream_to_bytes(&job)),
         pinned_rows,
-        "they are held"
+        "the snapshot pins its rows"
     );
     assert!(!cluster.responses.contains_key(&next));
     drop(job);
@@ -126,6 +126,6 @@ fn startup_does_not_copy_large_values_from_the_checkpoint_or_wal() {
     cluster.response(ticket).unwrap();
     assert!(
         view.memory_bytes() > value.len(),
-        "this one is in no file that is mapped"
+        "a newly written value is on the heap"
     );
 }

@@ -1,4 +1,5 @@
-//! A cluster of nodes driven by hand: a perfect network, disks that keep what they were told, time in ticks.
+//! An in-memory test cluster that steps its nodes in virtual time. The network and disks are
+//! reliable unless a test injects a fault.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,12 +27,12 @@ use super::memory_disk::MemoryDisk;
 const LEARNERS_MAX: usize = 1;
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 
-/// What one member's disk holds.
+/// The persistent state of one member.
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
     pub(crate) entries: BTreeMap<u64, raftpb::Entry>,
     pub(crate) hard_state: raftpb::HardState,
-    /// The last snapshot record.
+    /// The latest snapshot record in the WAL.
     pub(crate) snapshot_record: Option<SnapshotRecord>,
     pub(crate) files: MemoryDisk,
 }
@@ -42,35 +43,35 @@ pub(crate) struct Cluster {
     pub(crate) disks: BTreeMap<u64, Disk>,
     pub(crate) network: VecDeque<(u64, u64, raftpb::Message)>,
     pub(crate) responses: BTreeMap<u64, Result<Response, RequestError>>,
-    /// Members whose disk accepts writes but reports none durable.
+    /// Members whose disk stores writes but does not report them as durable.
     pub(crate) stalled_disks: Vec<u64>,
     pub(crate) pending_writes: Vec<(u64, WriteNumber)>,
     next_ticket: u64,
     pub(crate) log_bytes_in_memory_max: usize,
     pub(crate) checkpoint_bytes_min: u64,
     pub(crate) quota_bytes: i64,
-    /// The applied index of each checkpoint that any member asked for.
+    /// The applied index of each checkpoint that any member has started.
     pub(crate) checkpoints: Vec<Index>,
-    /// How many of the next checkpoints fail.
+    /// The number of upcoming checkpoints that will fail.
     pub(crate) failing_checkpoints: u64,
     pub(crate) strict_reconfig_check: bool,
-    /// Snapshots that arrived: (receiver, index).
+    /// The delivered snapshots, as (receiver, index).
     pub(crate) snapshots: Vec<(u64, u64)>,
-    /// Members that receive nothing.
+    /// Members that can neither send nor receive messages.
     pub(crate) partitioned: Vec<u64>,
-    /// Why members stopped.
+    /// The exit reason of each member that has stopped.
     pub(crate) stopped: BTreeMap<u64, String>,
-    /// Whom each member connects to.
+    /// The latest peer list that each member has reported.
     pub(crate) peers: BTreeMap<u64, Vec<u64>>,
-    /// So many snapshots are lost on their way.
+    /// The number of upcoming snapshot transfers that will fail.
     pub(crate) lost_snapshots: u64,
-    /// Received images that were not wanted.
+    /// The number of received snapshots that were discarded instead of installed.
     pub(crate) discarded_snapshots: u64,
-    /// Whether members are compared, each second.
+    /// Whether the periodic corruption check runs, once per second.
     pub(crate) corrupt_check: bool,
-    /// Whether the hashes of compactions are, each second.
+    /// Whether the compaction hash check runs, once per second.
     pub(crate) compact_hash_check: bool,
-    /// What comparisons have found.
+    /// The findings of all corruption checks so far.
     pub(crate) findings: Vec<Finding>,
 }
 
@@ -156,13 +157,13 @@ impl Cluster {
         }
     }
 
-    /// Forgets the process, keeps the disk.
+    /// Restarts a member from its disk, discarding its in-memory state.
     pub(crate) fn restart(&mut self, id: u64) {
         let recovered = self.recovered(id);
         self.start(id, recovered);
     }
 
-    /// As [`Cluster::restart`], and all other members are lost for good.
+    /// Destroys all other members, and restarts member `id` as with `--force-new-cluster`.
     pub(crate) fn force_new_cluster(&mut self, id: u64) -> Result<ForcedNewCluster, RecoverError> {
         self.nodes.retain(|member, _| *member == id);
         self.disks.retain(|member, _| *member == id);
@@ -176,7 +177,7 @@ impl Cluster {
         Ok(forced)
     }
 
-    /// What a member finds on its disk.
+    /// Stops a member and returns the state recovered from its disk.
     pub(crate) fn recovered(&mut self, id: u64) -> Recovered {
         self.nodes.remove(&id);
         self.pending_writes.retain(|(member, _)| *member != id);
@@ -194,13 +195,13 @@ impl Cluster {
                 .collect(),
             ..LogContents::default()
         };
-        checkpoint::recover_snapshots(&mut disk.files, index).expect("a sound disk");
+        checkpoint::recover_snapshots(&mut disk.files, index).unwrap();
         let db_file = disk
             .files
             .open(DATABASE)
             .ok()
             .map(|file| file.content().unwrap());
-        Recovered::from_disk(db_file, log, lease::Config::default()).expect("a sound disk")
+        Recovered::from_disk(db_file, log, lease::Config::default()).unwrap()
     }
 
     pub(crate) fn step(&mut self) {
@@ -210,7 +211,7 @@ impl Cluster {
                 continue;
             }
             if let Some(node) = self.nodes.get_mut(&to) {
-                // Every message crosses the wire.
+                // Encode and decode each message, as the real transport does.
                 let message =
                     raftpb::Message::decode(Bytes::from(message.encode_to_vec())).unwrap();
                 node.handle(
@@ -252,7 +253,7 @@ impl Cluster {
             Output::Reply { ticket, result } => {
                 assert!(
                     self.responses.insert(ticket.0, result).is_none(),
-                    "a ticket is answered once"
+                    "a ticket received two responses"
                 );
             }
             Output::Write(write) => self.write(id, write),
@@ -317,7 +318,7 @@ impl Cluster {
             Some(own) => own
                 .as_ref()
                 .map_or(Revision(0), |own| own.hash.hash_revision),
-            None => revision.expect("there is one or the other"),
+            None => revision.unwrap(),
         };
         let query = |member: &MemberId| {
             let is_reachable =
@@ -326,7 +327,7 @@ impl Cluster {
                 Some(Ok(hashed)) => Ok(hashed),
                 Some(Err(RequestError::Compacted)) => Err(PeerHashError::Compacted),
                 Some(Err(_)) => Err(PeerHashError::FutureRevision),
-                None => Err(PeerHashError::NoAnswer("it is away".into())),
+                None => Err(PeerHashError::NoAnswer("unreachable".into())),
             };
             let member = *member;
             PeerHash {
@@ -344,7 +345,7 @@ impl Cluster {
         self.nodes.get_mut(&id).unwrap().handle(now, input);
     }
 
-    /// A disk that is stalled keeps what it was told, and does not say so.
+    /// Stores a write and reports it as durable. A stalled disk withholds the report.
     fn write(&mut self, id: u64, write: Write) {
         let number = write.number;
         self.persist(id, write);
@@ -377,8 +378,11 @@ impl Cluster {
         self.lost_snapshots -= u64::from(is_lost);
         let done = !is_lost && self.nodes.contains_key(&to.0) && !self.partitioned.contains(&to.0);
         if done {
-            let metadata = &message.snapshot.as_ref().expect("a snapshot").metadata;
-            assert!(metadata.term <= message.term, "from a term to come");
+            let metadata = &message.snapshot.as_ref().unwrap().metadata;
+            assert!(
+                metadata.term <= message.term,
+                "the snapshot's term is higher than its sender's"
+            );
             let index = Index(metadata.index);
             let db_file = self.disks.get_mut(&from).unwrap().files.open(DATABASE);
             let db_file = db_file.unwrap().read().unwrap();
@@ -399,7 +403,7 @@ impl Cluster {
         self.handle(from, Input::SnapshotSent { to, done });
     }
 
-    /// What the stalled disks hold is durable now.
+    /// Ends all disk stalls and reports the pending writes as durable.
     pub(crate) fn resume_disks(&mut self) {
         self.stalled_disks.clear();
         for (id, number) in std::mem::take(&mut self.pending_writes) {
@@ -407,7 +411,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a member for a change of the members.
+    /// Sends a membership change to member `id`, and waits for the new member list.
     pub(crate) fn change_members(
         &mut self,
         id: u64,
@@ -416,11 +420,12 @@ impl Cluster {
         let ticket = self.request(id, |_| Request::ChangeMembers(change));
         self.response(ticket).map(|response| match response {
             Response::Members(members) => members,
-            other => panic!("another answer: {other:?}"),
+            other => panic!("unexpected response: {other:?}"),
         })
     }
 
-    /// All links have been up for long enough, as every member sees it.
+    /// Marks all peer connections as active, and waits until they are old enough (five seconds) for
+    /// the strict reconfiguration check.
     pub(crate) fn connect_all(&mut self) {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for &id in &ids {
@@ -441,12 +446,12 @@ impl Cluster {
             }
             self.step();
         }
-        panic!("never came: {condition}");
+        panic!("timed out waiting for: {condition}");
     }
 
     pub(crate) fn leader(&self) -> u64 {
         let leader = self.nodes.iter().find(|(_, node)| node.is_leader());
-        *leader.expect("there is a leader").0
+        *leader.unwrap().0
     }
 
     pub(crate) fn request(&mut self, id: u64, request: impl FnOnce(u64) -> Request) -> u64 {
@@ -463,7 +468,8 @@ impl Cluster {
         ticket
     }
 
-    /// Asks a member to put an entry into the log, which `fill` says the rest of.
+    /// Proposes a request through member `id`, and returns its ticket. `fill` sets the request's
+    /// operation.
     pub(crate) fn propose(
         &mut self,
         id: u64,
@@ -503,7 +509,7 @@ impl Cluster {
     }
 
     pub(crate) fn response(&mut self, ticket: u64) -> Result<Response, RequestError> {
-        self.run_until("an answer", |cluster| {
+        self.run_until("a response", |cluster| {
             cluster.responses.contains_key(&ticket)
         });
         self.responses.remove(&ticket).unwrap()

@@ -1,4 +1,5 @@
-//! Members whose data differ: who is named, and what is still possible afterwards.
+//! Tests corruption checks: which member the CORRUPT alarm names, and which requests still succeed
+//! afterward.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,7 +13,8 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::cluster::Cluster;
 
-/// Three members with a few keys and a checkpoint each, which are compared from then on.
+/// Returns a three-member cluster with a few keys, a checkpoint on each member, and the given
+/// corruption checks enabled.
 fn cluster_with_checks(corrupt_check: bool, compact_hash_check: bool) -> Cluster {
     let mut cluster = Cluster::new(3);
     (cluster.corrupt_check, cluster.compact_hash_check) = (corrupt_check, compact_hash_check);
@@ -33,17 +35,19 @@ fn cluster_with_checks(corrupt_check: bool, compact_hash_check: bool) -> Cluster
     cluster
 }
 
-/// Ends a member's process and gives its newest key another value in its image, soundly written.
+/// Changes the newest value in a member's checkpoint, keeping the checksums valid, and restarts the
+/// member.
 fn corrupt(cluster: &mut Cluster, id: u64) {
     edit_checkpoint(cluster, id, |rows| {
-        let newest = rows.last_mut().expect("there are keys");
+        let newest = rows.last_mut().unwrap();
         let mut record = KeyValue::decode(newest.key_value.clone()).unwrap();
         record.value = Bytes::from_static(b"other");
         newest.key_value = Bytes::from(record.encode_to_vec());
     });
 }
 
-/// Ends a member's process, changes the rows of its image, soundly written, and starts it again.
+/// Stops a member, applies `change` to the rows of its checkpoint, and restarts it. The rewritten
+/// file has valid checksums.
 fn edit_checkpoint(cluster: &mut Cluster, id: u64, change: impl FnOnce(&mut Vec<Row>)) {
     cluster.nodes.remove(&id);
     let files = &mut cluster.disks.get_mut(&id).unwrap().files;
@@ -112,7 +116,7 @@ fn diverged_follower_raises_an_alarm_that_rejects_writes() {
     assert_eq!(
         cluster.read(1, "key0").as_deref(),
         Some("value"),
-        "as in etcd"
+        "reads still succeed, as in etcd"
     );
 }
 
@@ -142,7 +146,7 @@ fn follower_with_a_higher_revision_is_detected_in_an_empty_keyspace() {
     let ticket = cluster.request(corrupted, |_| Request::Checkpoint);
     cluster.response(ticket).unwrap();
     edit_checkpoint(&mut cluster, corrupted, |rows| {
-        let newest = rows.last().expect("tombstones");
+        let newest = rows.last().unwrap();
         let extra = Row {
             main: newest.main + 1,
             sub: 0,
@@ -160,7 +164,10 @@ fn unreachable_member_raises_no_alarm() {
     cluster.nodes.remove(&corrupted);
     let end = cluster.now.after(std::time::Duration::from_secs(5));
     cluster.run_until("five seconds", |cluster| cluster.now >= end);
-    assert!(!cluster.findings.is_empty(), "it was asked");
+    assert!(
+        !cluster.findings.is_empty(),
+        "the check must have tried the unreachable member"
+    );
     let leader = cluster.leader();
     assert!(cluster.status(leader).alarms.is_empty());
 }

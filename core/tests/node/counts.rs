@@ -1,4 +1,4 @@
-//! What a node counts and times for metrics.
+//! Tests the counters and timings that a node collects for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn propose(
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Response {
     let ticket = cluster.propose(id, fill);
-    cluster.response(ticket).expect("it is applied")
+    cluster.response(ticket).unwrap()
 }
 
 fn put_operation(key: &str, value: &str) -> pb::RequestOp {
@@ -35,7 +35,7 @@ fn all_members_count_applied_requests_and_only_the_leader_counts_renewals() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let ticket = cluster.put(leader, "a", "12345");
-    cluster.response(ticket).expect("it is put");
+    cluster.response(ticket).unwrap();
     propose(&mut cluster, leader, |request| {
         let success = vec![put_operation("b", "1"), put_operation("c", "1")];
         request.txn = Some(pb::TxnRequest {
@@ -52,10 +52,10 @@ fn all_members_count_applied_requests_and_only_the_leader_counts_renewals() {
     });
     for (lease, ttl) in [(7, 60), (8, 64), (9, 65)] {
         let ticket = cluster.grant(leader, lease, ttl);
-        cluster.response(ticket).expect("it is granted");
+        cluster.response(ticket).unwrap();
     }
     let ticket = cluster.request(leader, |_| Request::LeaseRenew(LeaseId(7)));
-    cluster.response(ticket).expect("it is renewed");
+    cluster.response(ticket).unwrap();
     propose(&mut cluster, leader, |request| {
         request.lease_revoke = Some(pb::LeaseRevokeRequest { id: 8 });
     });
@@ -77,7 +77,8 @@ fn all_members_count_applied_requests_and_only_the_leader_counts_renewals() {
             put_bytes: 10,
             deletes: 1,
             txns: 1,
-            // The first put of a key that is gone, and its tombstone stays: it is at the boundary.
+            // Only the put of the deleted key is compacted. Its tombstone is kept, because it is
+            // exactly at the compaction revision.
             rows_compacted: 1,
         };
         assert_eq!(counts.store, store, "{id:x}");
@@ -128,25 +129,20 @@ fn apply_latency_is_reported_only_with_a_stopwatch() {
     }
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "a", "1");
-    cluster.response(ticket).expect("it is put");
-    let untimed = cluster
-        .nodes
-        .get_mut(&1)
-        .expect("it runs")
-        .take_applied()
-        .count();
+    cluster.response(ticket).unwrap();
+    let untimed = cluster.nodes.get_mut(&1).unwrap().take_applied().count();
     assert_eq!(untimed, 0);
-    cluster
-        .nodes
-        .get_mut(&1)
-        .expect("it runs")
-        .set_stopwatch(ticks);
+    cluster.nodes.get_mut(&1).unwrap().set_stopwatch(ticks);
     let ticket = cluster.put(1, "a", "2");
-    cluster.response(ticket).expect("it is put");
-    let node = cluster.nodes.get_mut(&1).expect("it runs");
+    cluster.response(ticket).unwrap();
+    let node = cluster.nodes.get_mut(&1).unwrap();
     let applied: Vec<_> = node.take_applied().collect();
     assert_eq!(applied.len(), 1);
     assert_eq!((applied[0].operation, applied[0].succeeded), ("Put", true));
     assert!(applied[0].took >= Duration::from_millis(1));
-    assert_eq!(node.take_applied().count(), 0, "each is told once");
+    assert_eq!(
+        node.take_applied().count(),
+        0,
+        "each timing is reported only once"
+    );
 }

@@ -1,4 +1,4 @@
-//! Clusters on their way to an earlier version: from etcd 3.8 to this one, and from this one to etcd 3.6.
+//! Tests cluster downgrades: from etcd 3.8 to 3.7 (this version), and from 3.7 to etcd 3.6.
 
 use quorate_core::boundary::Input;
 use quorate_core::{Index, MemberId};
@@ -21,7 +21,7 @@ impl Cluster {
         downgrade.is_some_and(|downgrade| downgrade.enabled)
     }
 
-    /// The leader hears of the version of all others.
+    /// Reports the versions of both followers to the leader.
     fn report_versions(&mut self, versions: [(u64, &str); 2]) {
         let leader = self.leader();
         for (id, version) in versions {
@@ -41,7 +41,7 @@ fn downgrade_to_3_7_completes_when_all_members_run_it() {
     for _ in 0..1000 {
         cluster.step();
     }
-    assert!(cluster.is_downgrading(), "one is of 3.8");
+    assert!(cluster.is_downgrading(), "one member still runs 3.8");
     cluster.report_versions([(other, "3.7.1"), (last, "3.7.4")]);
     cluster.run_until("the end of the downgrade", |cluster| {
         !cluster.is_downgrading()
@@ -55,14 +55,12 @@ fn downgrade_readiness_is_recorded_in_the_wal_and_survives_restart() {
     cluster.response(ticket).unwrap();
     assert_eq!(cluster.disks[&1].snapshot_record, None);
     cluster.downgrade_to("3.6.0");
-    cluster.run_until("it is ready", |cluster| {
+    cluster.run_until("the member is ready to downgrade", |cluster| {
         cluster.status(1).is_ready_for_downgrade
     });
-    // etcd 3.6 reads the log from its last snapshot record on: everything of 3.7 is before it.
-    let record = cluster.disks[&1]
-        .snapshot_record
-        .as_ref()
-        .expect("a record");
+    // etcd 3.6 replays the WAL from the last snapshot record, so all entries written by 3.7 must
+    // precede that record.
+    let record = cluster.disks[&1].snapshot_record.as_ref().unwrap();
     let after: Vec<_> = cluster.disks[&1]
         .entries
         .range(record.index.0 + 1..)
@@ -81,7 +79,7 @@ fn a_required_checkpoint_that_fails_is_retried_with_backoff() {
     cluster.failing_checkpoints = 100;
     cluster.downgrade_to("3.6.0");
     cluster.run_until("the first attempt", |it| !it.checkpoints.is_empty());
-    // Ten simulated seconds, with retries after one, three and seven.
+    // Run for ten simulated seconds. Retries are due after one, three and seven seconds.
     (0..1000).for_each(|_| cluster.step());
     assert_eq!(cluster.checkpoints.len(), 4);
     cluster.failing_checkpoints = 0;

@@ -1,4 +1,4 @@
-//! How long a process that has just begun waits for a leader.
+//! Tests how quickly a leader is elected after a restart.
 
 use quorate_core::boundary::{Config, Input, Output};
 use quorate_core::node::{Node, Recovered};
@@ -7,7 +7,8 @@ use quorate_proto::raftpb::MessageType;
 
 use super::cluster::{Cluster, TICK};
 
-/// How many ticks pass before a member that hears of nobody asks for votes.
+/// Returns the number of ticks until a restarted member that receives no messages requests
+/// pre-votes.
 fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
     let mut cluster = Cluster::new(3);
     let recovered = cluster.recovered(1);
@@ -23,7 +24,7 @@ fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
         }
         now = now.after(TICK);
     }
-    panic!("it waits for ever");
+    panic!("the member never requested pre-votes");
 }
 
 #[test]
@@ -32,14 +33,14 @@ fn tick_advance_shortens_the_first_election_timeout() {
         ticks_until_pre_vote(Node::new),
         ticks_until_pre_vote(Node::without_tick_advance),
     );
-    // A timeout has 10 to 19 ticks, of which a process in a hurry counts nine at once.
+    // An election timeout is 10 to 19 ticks, and the initial tick advance skips nine of them.
     assert!(
         with_advance < 10 && without_advance >= 10,
-        "{with_advance} and {without_advance}"
+        "{with_advance} ticks with tick advance, {without_advance} without"
     );
 }
 
-/// A new process of a member, as the server begins it.
+/// Restarts a member as the server does, with campaign on restart enabled.
 fn restart(cluster: &mut Cluster, id: u64) {
     let recovered = cluster.recovered(id);
     let mut node = Node::without_tick_advance(cluster.config(id), recovered, cluster.now);
@@ -47,7 +48,6 @@ fn restart(cluster: &mut Cluster, id: u64) {
     cluster.nodes.insert(id, node);
 }
 
-/// Half an election timeout passes.
 fn wait_half_election_timeout(cluster: &mut Cluster) {
     let until = cluster.now.after(5 * TICK);
     while cluster.now < until {
@@ -101,7 +101,7 @@ fn single_member_leads_right_after_a_long_replay() {
     let mut cluster = Cluster::new(1);
     let tickets: Vec<_> = (0..11_000).map(|_| cluster.put(1, "key", "old")).collect();
     cluster.response(tickets[tickets.len() - 1]).unwrap();
-    // By it the log learns that the others are committed.
+    // This write also persists a commit index that covers the earlier puts.
     let ticket = cluster.put(1, "key", "new");
     cluster.response(ticket).unwrap();
     cluster.restart(1);

@@ -1,4 +1,4 @@
-//! Entries as strange as Go's protobuf lets them be.
+//! Tests that a member applies unusual entries that Go's protobuf decoder accepts.
 
 use bytes::Bytes;
 use quorate_core::apply::entry;
@@ -7,11 +7,11 @@ use quorate_proto::raftpb::Entry;
 use super::cluster::Cluster;
 
 fn unhex(text: &str) -> Bytes {
-    let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal");
+    let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// Requests that a client of etcd may not be able to send are among them, too.
+/// The inputs include requests that an etcd client may be unable to send.
 #[test]
 fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
     let payloads: Vec<Bytes> = include_str!("../../../proto/tests/go_reads.txt")
@@ -21,12 +21,16 @@ fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
         .map(|fields| unhex(fields[1]))
         .filter(|payload| entry::unsupported_reason(payload).is_none())
         .collect();
-    assert!(payloads.len() > 50, "{} are left", payloads.len());
+    assert!(
+        payloads.len() > 50,
+        "only {} payloads passed the filter",
+        payloads.len()
+    );
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "key", "value");
     cluster.response(ticket).unwrap();
     let disk = cluster.disks.get_mut(&1).unwrap();
-    let last = *disk.entries.last_key_value().expect("entries").0;
+    let last = *disk.entries.last_key_value().unwrap().0;
     let term = disk.hard_state.term;
     for (index, payload) in (last + 1..).zip(payloads) {
         let entry = Entry::normal(term, index, payload);

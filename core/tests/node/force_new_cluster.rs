@@ -1,4 +1,5 @@
-//! A member that goes on as a cluster of its own, since the others are lost.
+//! Tests `--force-new-cluster`, which turns the survivor of a quorum loss into a single-member
+//! cluster.
 
 use bytes::Bytes;
 use quorate_core::boundary::MembersChange;
@@ -45,7 +46,7 @@ fn survivor_keeps_all_data_and_grows_back_to_three_members() {
         let key = format!("key{number}");
         assert_eq!(cluster.read(survivor, &key).as_deref(), Some("old"));
     }
-    // The removed ones never come back.
+    // The old member IDs are recorded as removed, so they can never rejoin.
     assert_eq!(cluster.status(survivor).removed.len(), 2);
     for id in [7, 8] {
         cluster.change_members(survivor, add(id, false)).unwrap();
@@ -54,7 +55,7 @@ fn survivor_keeps_all_data_and_grows_back_to_three_members() {
     cluster.acknowledged_put(8, "key0", "new");
     assert_eq!(cluster.read(7, "key0").as_deref(), Some("new"));
     assert_eq!(cluster.read(7, "key19").as_deref(), Some("old"));
-    // As any other member from now on.
+    // Later restarts need no `--force-new-cluster`.
     cluster.restart(survivor);
     assert_eq!(cluster.read(survivor, "key0").as_deref(), Some("new"));
     assert_eq!(ids(&cluster.status(survivor).members), [survivor, 7, 8]);
@@ -67,7 +68,7 @@ fn acknowledged_write_above_the_local_commit_index_is_kept() {
     let survivor = some_follower(&cluster);
     cluster.acknowledged_put(leader, "key", "acknowledged");
     let disk = &cluster.disks[&survivor];
-    let (index, _) = disk.entries.last_key_value().expect("entries");
+    let (index, _) = disk.entries.last_key_value().unwrap();
     assert!(disk.hard_state.commit < *index, "{:?}", disk.hard_state);
     cluster.force_new_cluster(survivor).unwrap();
     cluster.run_until_sole_leader(survivor);
@@ -99,7 +100,7 @@ fn checkpoint_ahead_of_the_wal_loses_no_data() {
     let mut cluster = Cluster::new(3);
     cluster.checkpoint_bytes_min = 500;
     let survivor = some_follower(&cluster);
-    cluster.restart(survivor); // with the new size
+    cluster.restart(survivor); // Applies the new checkpoint threshold.
     let entries = cluster.disks[&survivor].entries.clone();
     let mut number = 0;
     while cluster.disks[&survivor].snapshot_record.is_none() {
@@ -108,12 +109,13 @@ fn checkpoint_ahead_of_the_wal_loses_no_data() {
         number += 1;
     }
     let disk = cluster.disks.get_mut(&survivor).unwrap();
-    let checkpoint_index = disk.snapshot_record.take().expect("a checkpoint").index;
-    // Applied entries that never got to the disk, as etcd may leave them.
-    disk.hard_state.commit = *entries.last_key_value().expect("entries").0;
+    let checkpoint_index = disk.snapshot_record.take().unwrap().index;
+    // Roll the WAL back, so that the checkpoint contains entries that the WAL lacks. etcd can leave
+    // a data directory in this state.
+    disk.hard_state.commit = *entries.last_key_value().unwrap().0;
     disk.entries = entries;
     let forced = cluster.force_new_cluster(survivor).unwrap();
-    let record = forced.writes[0].snapshot.as_ref().expect("a record");
+    let record = forced.writes[0].snapshot.as_ref().unwrap();
     assert_eq!(record.index, checkpoint_index);
     cluster.run_until_sole_leader(survivor);
     assert_eq!(
@@ -136,10 +138,11 @@ fn single_member_cluster_is_unchanged() {
     assert_eq!(cluster.read(1, "key").as_deref(), Some("value"));
 }
 
-/// Appends the removal of `id` to its own log, as one that is committed or not.
+/// Appends a conf change that removes member `id` to that member's own WAL, optionally marks it
+/// committed, and returns its index.
 fn append_own_removal(cluster: &mut Cluster, id: u64, is_committed: bool) -> Index {
     let disk = cluster.disks.get_mut(&id).unwrap();
-    let index = disk.entries.last_key_value().expect("entries").0 + 1;
+    let index = disk.entries.last_key_value().unwrap().0 + 1;
     let kind = ConfChangeType::ConfChangeRemoveNode;
     let change = ConfChange::new(9, kind, id, Bytes::new());
     let entry = Entry::conf_change(disk.hard_state.term, index, &change);

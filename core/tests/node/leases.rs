@@ -1,4 +1,4 @@
-//! Leases that are kept alive, and leaders that stand still.
+//! Tests lease renewal, including across pauses of the leader.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 const RENEWED: Response = Response::LeaseRenewed { ttl: 3 };
 
 impl Cluster {
-    /// Renews lease 7, of three seconds.
+    /// Renews lease 7, which has a TTL of three seconds, through member `id`.
     fn renew(&mut self, id: u64) {
         let renewal = self.request(id, |_| Request::LeaseRenew(LeaseId(7)));
         assert_eq!(self.response(renewal), Ok(RENEWED));
@@ -27,7 +27,7 @@ impl Cluster {
         let listed = self.request(id, |_| Request::LeaseLeases);
         match self.response(listed) {
             Ok(Response::LeaseLeases(listed)) => listed.leases.len(),
-            other => panic!("a list: {other:?}"),
+            other => panic!("expected a lease list: {other:?}"),
         }
     }
 }
@@ -47,11 +47,12 @@ fn paused_leader_does_not_expire_a_lease_renewed_by_its_successor() {
         cluster.run_for(Duration::from_secs(1));
         cluster.renew(next);
     }
-    // For the old one the lease is long over, and it still believes to lead.
+    // The old leader resumes. It still considers itself leader, and by its deadline the lease
+    // expired long ago.
     cluster.nodes.insert(old, paused);
     cluster.handle(old, Input::Wake);
     cluster.flush(old);
-    cluster.run_until("it hears of the other one", |cluster| {
+    cluster.run_until("the old leader learns of the new one", |cluster| {
         cluster.status(old).leader == cluster.status(next).leader
     });
     cluster.run_for(Duration::from_secs(1));
@@ -65,13 +66,14 @@ fn lease_renewed_during_a_pause_of_the_only_member_does_not_expire() {
     let grant = cluster.grant(1, 7, 3);
     cluster.response(grant).unwrap();
     cluster.run_for(Duration::from_secs(1));
-    // The renewal waits in the member's socket: it is read after the timer.
+    // After a 60-second pause, the timer fires before the member reads the renewal that is waiting
+    // in its socket.
     cluster.now = Time(cluster.now.0 + 60_000_000_000);
     cluster.handle(1, Input::Wake);
     cluster.renew(1);
-    // Without renewals it ends in time.
+    // Without further renewals, the lease expires after its TTL.
     let renewed = cluster.now;
-    cluster.run_until("its end", |cluster| {
+    cluster.run_until("the lease expires", |cluster| {
         cluster.nodes[&1].counts().leases_revoked == 1
     });
     let lifetime = cluster.now.since(renewed);
@@ -107,7 +109,7 @@ fn concurrent_renewals_share_one_read_index_round() {
             .filter(is_read_index_heartbeat)
             .count(),
         2,
-        "one for each follower"
+        "expected one heartbeat per follower"
     );
     for renewal in renewals {
         assert!(cluster.response(renewal).is_ok());

@@ -1,6 +1,7 @@
-//! Nodes driven by hand: the shortest path through the contract, and what each output means.
+//! Integration tests that drive `Node`s through their `Input`/`Output` contract in a scripted,
+//! in-memory cluster.
 //!
-//! The simulator does this with faults.
+//! The simulator tests the same contract with random fault injection.
 
 mod backups;
 mod cluster;
@@ -37,7 +38,7 @@ fn single_member_keeps_acknowledged_writes_across_restart() {
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "foo", "bar");
     let Ok(Response::Put(response)) = cluster.response(ticket) else {
-        panic!("a put")
+        panic!("expected a put response")
     };
     assert_eq!(response.header.unwrap().revision, 2);
     assert_eq!(cluster.read(1, "foo").as_deref(), Some("bar"));
@@ -83,7 +84,7 @@ fn failed_leader_is_replaced_and_catches_up_from_the_wal() {
         cluster.nodes.values().any(Node::is_leader)
     });
     let leader = cluster.leader();
-    cluster.restart(leader); // with the small window
+    cluster.restart(leader); // Applies the smaller log cache limit.
     cluster.run_until("a leader again", |cluster| {
         cluster.nodes.values().any(Node::is_leader)
     });
@@ -119,16 +120,18 @@ fn wal_replay_stays_short_under_insert_only_load() {
         cluster.response(ticket).unwrap();
     }
     let applied = cluster.status(1).applied;
-    let last = cluster.checkpoints.last().expect("a checkpoint");
+    let last = cluster.checkpoints.last().unwrap();
     assert!(
         applied.0 - last.0 < count / 2,
-        "{applied:?} is replayed from {last:?}"
+        "a restart would replay from {last:?} to {applied:?}"
     );
-    // Each covers half as much again as the one before.
+    // Each checkpoint is about 1.5 times as large as the previous one, so their number grows
+    // logarithmically.
     assert!(cluster.checkpoints.len() < 20, "{:?}", cluster.checkpoints);
 }
 
-/// Runs the cluster for this much simulated time, and returns the number of checkpoints so far.
+/// Runs the cluster for `seconds` of simulated time, and returns the total number of checkpoints so
+/// far.
 fn checkpoints_after(cluster: &mut Cluster, seconds: u64) -> usize {
     let end = cluster.now.after(Duration::from_secs(seconds));
     while cluster.now < end {
@@ -145,9 +148,13 @@ fn idle_member_checkpoints_once_after_a_delay_that_grows_with_store_size() {
     assert_eq!(checkpoints_after(&mut cluster, 20), 0);
     assert_eq!(checkpoints_after(&mut cluster, 15), 1);
     assert_eq!(cluster.checkpoints[0], cluster.status(1).applied);
-    assert_eq!(checkpoints_after(&mut cluster, 120), 1, "nothing changed");
+    assert_eq!(
+        checkpoints_after(&mut cluster, 120),
+        1,
+        "an unchanged store needs no checkpoint"
+    );
 
-    // 20 MiB at 256 KiB/s are 80 seconds.
+    // The delay scales with the store size: 20 MiB at 256 KiB/s gives 80 seconds.
     for number in 0..40 {
         let ticket = cluster.put(1, &format!("key{number}"), &"x".repeat(512 << 10));
         cluster.response(ticket).unwrap();
@@ -201,7 +208,8 @@ fn leadership_is_transferred_on_request() {
 
 #[test]
 fn pending_read_index_is_retried_immediately_with_a_new_leader() {
-    // At times that are spread over what a retry waits for.
+    // Vary the start of the read across the retry interval, so that a timed retry cannot pass the
+    // test by chance.
     for steps in (0..50).step_by(5) {
         let mut cluster = Cluster::new(3);
         let leader = cluster.leader();
@@ -261,9 +269,9 @@ fn forwarded_messages_with_a_term_or_no_entries_are_harmless() {
 fn leadership_transfer_skips_an_unreachable_member() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
-    // Of two equals it would be this one.
+    // Fail the follower with the higher ID, which would otherwise win the tie as transfer target.
     let others = cluster.nodes.keys().filter(|id| **id != leader);
-    let unreachable = *others.max().expect("there are two");
+    let unreachable = *others.max().unwrap();
     cluster.nodes.remove(&unreachable);
     cluster.handle(leader, Input::Unreachable(MemberId(unreachable)));
     let ticket = cluster.request(leader, |_| Request::TransferLeader(None));
@@ -294,11 +302,12 @@ fn a_request_without_a_quorum_times_out_with_etcds_error() {
     assert_eq!(
         cluster.status(leader).leader,
         None,
-        "without a quorum a leader steps down"
+        "a leader without a quorum must step down"
     );
 }
 
-/// Three members whose leader has just granted lease 77, of three seconds, and put the key "leased" with it.
+/// Returns a three-member cluster and its leader, which has just granted lease 77 with a TTL of
+/// three seconds and attached the key "leased" to it.
 fn cluster_with_leased_key() -> (Cluster, u64) {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
@@ -308,7 +317,7 @@ fn cluster_with_leased_key() -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Puts the key "leased" with lease 77.
+/// Puts the key "leased", attached to lease 77.
 fn put_leased_key(cluster: &mut Cluster, id: u64) {
     let put = pb::PutRequest {
         key: Bytes::from_static(b"leased"),
@@ -319,7 +328,7 @@ fn put_leased_key(cluster: &mut Cluster, id: u64) {
     cluster.response(put).unwrap();
 }
 
-/// Whether the key is gone on all members.
+/// Whether the key "leased" has been deleted on all members.
 fn is_leased_key_deleted(cluster: &Cluster) -> bool {
     let key = pb::RangeRequest {
         key: Bytes::from_static(b"leased"),
@@ -336,10 +345,10 @@ fn lease_expires_by_the_leaders_clock_and_deletes_its_keys() {
     let (mut cluster, leader) = cluster_with_leased_key();
     let granted_at = cluster.now;
     assert!(cluster.read(leader, "leased").is_some());
-    cluster.run_until("the end of the lease", is_leased_key_deleted);
+    cluster.run_until("the lease expires", is_leased_key_deleted);
     assert!(
         cluster.now.since(granted_at) >= Duration::from_millis(2_900),
-        "not before its time"
+        "the lease expired early"
     );
 }
 
@@ -348,43 +357,47 @@ fn lease_expiry_during_leadership_transfer_does_not_busy_loop() {
     let (mut cluster, leader) = cluster_with_leased_key();
     let granted_at = cluster.now;
     let since = |cluster: &Cluster| cluster.now.since(granted_at);
-    cluster.run_until("most of its time is over", |cluster| {
+    cluster.run_until("most of the TTL has elapsed", |cluster| {
         since(cluster) >= Duration::from_millis(2_500)
     });
-    // The next leader does not answer, so that the hand-over lasts until it is given up.
+    // Partition the transfer target, so that the leadership transfer lasts until it times out.
     let next = if leader == 1 { 2 } else { 1 };
     cluster.step();
     cluster.partitioned.push(next);
     let transfer = Request::TransferLeader(Some(MemberId(next)));
     let ticket = cluster.request(leader, |_| transfer);
-    cluster.run_until("the hand-over is given up", |cluster| {
+    cluster.run_until("the transfer times out", |cluster| {
         let deadline = cluster.nodes[&leader].deadline();
-        assert!(deadline > cluster.now, "after {:?}", since(cluster));
+        assert!(
+            deadline > cluster.now,
+            "the timer is still due after {:?}",
+            since(cluster)
+        );
         cluster.responses.contains_key(&ticket)
     });
     assert!(
         since(&cluster) >= Duration::from_secs(3),
-        "it ended meanwhile"
+        "the lease must become due during the transfer"
     );
     assert!(cluster.response(ticket).is_err());
     cluster.partitioned.clear();
-    cluster.run_until("the end of the lease", is_leased_key_deleted);
+    cluster.run_until("the lease expires", is_leased_key_deleted);
 }
 
 #[test]
 fn empty_entry_within_a_term_does_not_extend_leases() {
     let (mut cluster, leader) = cluster_with_leased_key();
     let granted_at = cluster.now;
-    cluster.run_until("most of its time is over", |cluster| {
+    cluster.run_until("most of the TTL has elapsed", |cluster| {
         cluster.now.since(granted_at) >= Duration::from_secs(2)
     });
-    // raft-rs puts such an entry where it refuses a change of the members.
+    // raft-rs appends an empty entry in place of a conf change that it rejects.
     let applied = cluster.status(leader).applied;
     cluster.request(leader, |_| Request::Propose(Bytes::new()));
-    cluster.run_until("it is applied", |cluster| {
+    cluster.run_until("the empty entry is applied", |cluster| {
         cluster.status(leader).applied > applied
     });
-    cluster.run_until("the end of the lease", is_leased_key_deleted);
+    cluster.run_until("the lease expires", is_leased_key_deleted);
     let lifetime = cluster.now.since(granted_at);
     assert!(lifetime < Duration::from_secs(4), "{lifetime:?}");
 }
@@ -397,9 +410,13 @@ fn stale_leader_does_not_renew_leases() {
     cluster.response(grant).unwrap();
     let renewal = cluster.request(old, |_| Request::LeaseRenew(LeaseId(77)));
     let renewed = Ok(Response::LeaseRenewed { ttl: 60 });
-    assert_eq!(cluster.response(renewal), renewed, "who leads renews");
+    assert_eq!(
+        cluster.response(renewal),
+        renewed,
+        "the current leader renews the lease"
+    );
 
-    // It stands still for as long as the others need to elect another one, and wakes up cut off.
+    // Pause the leader until the others elect a new one, then resume it in isolation.
     let paused = cluster.nodes.remove(&old).unwrap();
     cluster.run_until("another leader", |cluster| {
         cluster.nodes.values().any(Node::is_leader)
@@ -407,10 +424,13 @@ fn stale_leader_does_not_renew_leases() {
     let others = std::mem::replace(&mut cluster.nodes, BTreeMap::from([(old, paused)]));
     let late = cluster.request(old, |_| Request::LeaseRenew(LeaseId(77)));
     cluster.flush(old);
-    assert!(cluster.nodes[&old].is_leader(), "it has not heard of it");
+    assert!(
+        cluster.nodes[&old].is_leader(),
+        "the stale leader has not seen the new term"
+    );
     assert!(!cluster.responses.contains_key(&late));
 
-    // What it then hears makes it say that it is not the one to ask.
+    // After rejoining, the stale leader learns of the new term and rejects the renewal.
     cluster.nodes.extend(others);
     assert_eq!(cluster.response(late), Err(RequestError::NotLeader));
 }

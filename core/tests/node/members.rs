@@ -1,4 +1,5 @@
-//! Changes of the members: what is refused, in etcd's words, and what becomes of those who come and go.
+//! Tests membership changes: adding, promoting, updating and removing members, and rejecting
+//! changes with etcd's error messages.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(crate) fn add(id: u64, is_learner: bool) -> MembersChange {
 }
 
 fn error_message(result: Result<Vec<pb::Member>, RequestError>) -> String {
-    result.expect_err("it is refused").message().to_owned()
+    result.unwrap_err().message().to_owned()
 }
 
 pub(crate) fn ids(members: &[pb::Member]) -> Vec<u64> {
@@ -27,7 +28,7 @@ pub(crate) fn ids(members: &[pb::Member]) -> Vec<u64> {
 }
 
 impl Cluster {
-    /// Starts a member that was added, and waits until it has published itself.
+    /// Starts a newly added member, and waits until it has published its name and client URLs.
     pub(crate) fn join(&mut self, id: u64) {
         self.disks.entry(id).or_default();
         self.start(id, Recovered::joining(lease::Config::default()));
@@ -38,7 +39,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Removes a leader that cannot hand over before, since at that moment it reaches nobody.
+    /// Removes the leader while it considers all peers unreachable, so that it cannot transfer
+    /// leadership first.
     pub(crate) fn remove_leader_without_transfer(&mut self, leader: u64) {
         for other in self.nodes.keys().copied().collect::<Vec<_>>() {
             if other != leader {
@@ -72,7 +74,7 @@ fn cluster_grows_from_one_to_three_members_and_shrinks_back() {
     {
         cluster.step();
     }
-    cluster.run_until("the learner hears that it votes", |cluster| {
+    cluster.run_until("the learner applies its promotion", |cluster| {
         !cluster.status(2).is_learner
     });
     cluster.connect_all();
@@ -90,7 +92,7 @@ fn cluster_grows_from_one_to_three_members_and_shrinks_back() {
         cluster
             .change_members(via, MembersChange::Remove(MemberId(id)))
             .unwrap();
-        cluster.run_until("the others go on", |cluster| {
+        cluster.run_until("a remaining member leads", |cluster| {
             cluster
                 .status(1)
                 .leader
@@ -117,7 +119,7 @@ fn changes_that_endanger_quorum_are_rejected_with_etcds_errors() {
     assert_eq!(
         error_message(cluster.change_members(leader, add(4, false))),
         "etcdserver: unhealthy cluster",
-        "nobody has been connected for five seconds"
+        "no peer has been connected for five seconds"
     );
     assert_eq!(
         error_message(cluster.change_members(leader, add(4, true))),
@@ -130,30 +132,28 @@ fn changes_that_endanger_quorum_are_rejected_with_etcds_errors() {
     assert_eq!(
         error_message(cluster.change_members(leader, MembersChange::Remove(MemberId(other)))),
         "etcdserver: unhealthy cluster",
-        "links that are younger than five seconds do not count"
+        "connections younger than five seconds do not count"
     );
     cluster.connect_all();
     cluster.change_members(leader, add(4, false)).unwrap();
-    cluster
-        .change_members(leader, add(5, false))
-        .expect("three of five are connected");
+    cluster.change_members(leader, add(5, false)).unwrap();
     assert_eq!(
         error_message(cluster.change_members(leader, add(6, false))),
         "etcdserver: re-configuration failed due to not enough started members",
-        "three are started, and four of six must be"
+        "three members have started, but a quorum of six needs four"
     );
     let id = MemberId(5);
     cluster
         .change_members(leader, MembersChange::Remove(id))
         .unwrap();
-    // Of four, three are started.
+    // Three of the four members have started, so the removal is allowed.
     cluster
         .change_members(leader, MembersChange::Remove(MemberId(4)))
         .unwrap();
     assert_eq!(
         error_message(cluster.change_members(leader, MembersChange::Remove(MemberId(4)))),
         "etcdserver: member not found",
-        "a removed id never comes back"
+        "a removed member is not found"
     );
     assert_eq!(
         error_message(cluster.change_members(leader, add(4, false))),
@@ -195,7 +195,7 @@ fn learner_stays_a_learner_after_a_url_update() {
     let members = cluster.change_members(1, change).unwrap();
     assert_eq!(members[1].peer_urls, peer_urls);
     assert!(members[1].is_learner);
-    // Nor does it count for the quorum: without it, the other one goes on.
+    // The learner still does not count toward the quorum, so the voter commits without it.
     cluster.nodes.remove(&2);
     let put = cluster.put(1, "key", "alone");
     cluster.response(put).unwrap();
@@ -205,7 +205,7 @@ fn learner_stays_a_learner_after_a_url_update() {
 fn members_that_never_started_count_against_the_quorum() {
     let mut cluster = Cluster::new(1);
     cluster.change_members(1, add(2, false)).unwrap();
-    // Two voters, one of them started: nothing can be decided until the second starts, and it never did.
+    // Only one of the two voters has started, so the cluster has no quorum.
     assert_eq!(
         error_message(cluster.change_members(1, add(3, false))),
         "etcdserver: re-configuration failed due to not enough started members"
@@ -243,7 +243,7 @@ fn without_the_strict_check_only_invalid_changes_are_rejected() {
     assert_eq!(
         cluster.change_members(follower, MembersChange::Promote(MemberId(4))),
         Err(RequestError::NotLeader),
-        "only the leader knows"
+        "only the leader knows a learner's progress"
     );
     assert_eq!(
         error_message(cluster.change_members(leader, MembersChange::Promote(MemberId(9)))),
@@ -276,7 +276,9 @@ fn removed_leader_notifies_followers_and_exits() {
         cluster.remove_leader_without_transfer(leader);
         let read = cluster.request(leader, |_| Request::ReadIndex);
         assert_eq!(cluster.response(read), Err(RequestError::Stopped));
-        cluster.run_until("it stops", |cluster| cluster.stopped.contains_key(&leader));
+        cluster.run_until("the old leader exits", |cluster| {
+            cluster.stopped.contains_key(&leader)
+        });
         assert_eq!(
             cluster.stopped[&leader],
             "the member has been permanently removed from the cluster"
@@ -325,13 +327,14 @@ fn leader_transfers_leadership_before_its_removal_via_any_member() {
         let removal = cluster.request(via, |_| {
             Request::ChangeMembers(MembersChange::Remove(MemberId(leader)))
         });
-        // What comes right behind it is not lost either, although a leader that hands over takes nothing.
+        // Writes that immediately follow the removal must succeed, although Raft drops proposals
+        // during a leadership transfer.
         cluster.step();
         let puts: Vec<_> = (1..=size)
             .map(|id| cluster.put(id, "key", &id.to_string()))
             .collect();
         let Ok(Response::Members(members)) = cluster.response(removal) else {
-            panic!("it is removed");
+            panic!("the removal failed");
         };
         assert!(!ids(&members).contains(&leader));
         for put in puts {
@@ -339,10 +342,12 @@ fn leader_transfers_leadership_before_its_removal_via_any_member() {
         }
         let ticket = cluster.put(other, "key", "after");
         cluster.response(ticket).unwrap();
-        // Shorter than any election timeout, and a single election.
+        // The removal takes less than an election timeout, and exactly one election.
         assert!(cluster.now.since(started_at) < Duration::from_millis(500));
         assert_eq!(cluster.nodes[&other].term().0, term.0 + 1);
-        cluster.run_until("it stops", |cluster| cluster.stopped.contains_key(&leader));
+        cluster.run_until("the old leader exits", |cluster| {
+            cluster.stopped.contains_key(&leader)
+        });
     }
 }
 
@@ -352,8 +357,8 @@ fn leader_removal_waits_until_the_successor_accepts_conf_changes() {
     cluster.connect_all();
     let leader = cluster.leader();
     let successor = if leader == 5 { 4 } else { 5 };
-    // An entry on two disks of five: the successor is elected with it before it is committed, and raft-rs drops changes
-    // of the members until it is applied.
+    // Store an entry on only two of five disks, so that the successor is elected before the entry
+    // commits. raft-rs drops conf changes until that entry is applied.
     let others = (1..=5).filter(|id| ![leader, successor].contains(id));
     cluster.stalled_disks = others.collect();
     let put = cluster.put(leader, "key", "value");
@@ -368,7 +373,7 @@ fn leader_removal_waits_until_the_successor_accepts_conf_changes() {
     cluster.resume_disks();
     cluster.response(put).unwrap();
     let Ok(Response::Members(members)) = cluster.response(removal) else {
-        panic!("it is removed");
+        panic!("the removal failed");
     };
     assert!(!ids(&members).contains(&leader));
     assert!(cluster.nodes[&successor].is_leader());
@@ -382,7 +387,8 @@ fn proposals_forwarded_during_a_transfer_reach_the_new_leader() {
     let third = target % 3 + 1;
     let started_at = cluster.now;
     let transfer = cluster.request(leader, |_| Request::TransferLeader(Some(MemberId(target))));
-    // Before the old leader has stepped down, while it knows no leader, and after it knows the new one.
+    // Spread the puts over all phases: before the old leader steps down, while it knows no leader,
+    // and after it learns of the new leader.
     let puts: Vec<_> = (0..8)
         .map(|round| {
             let put = cluster.put(third, "key", &round.to_string());
@@ -398,7 +404,8 @@ fn proposals_forwarded_during_a_transfer_reach_the_new_leader() {
     assert_eq!(cluster.read(third, "key").as_deref(), Some("7"));
 }
 
-/// Every etcd in the cluster would panic over them, at this change and at each start after it.
+/// An unparsable URL in the Raft log would crash every etcd member, both when the entry is applied
+/// and on every later restart.
 #[test]
 fn urls_that_etcd_cannot_parse_are_never_proposed() {
     let mut cluster = Cluster::new(1);
@@ -411,7 +418,7 @@ fn urls_that_etcd_cannot_parse_are_never_proposed() {
     ] {
         let peer_urls = vec!["http://10.0.0.4:2380".to_owned(), url.to_owned()];
         let MembersChange::Add(record) = add(4, true) else {
-            unreachable!("it adds");
+            unreachable!("`add` returns `MembersChange::Add`");
         };
         let added = MembersChange::Add(quorate_core::checkpoint::MemberRecord {
             peer_urls: peer_urls.clone(),
@@ -432,17 +439,17 @@ fn urls_that_etcd_cannot_parse_are_never_proposed() {
     }
 }
 
-/// As in etcd, an update says first that there is no such member, whatever is wrong with the URLs.
+/// As in etcd, "member not found" takes precedence over any error in the URLs.
 #[test]
 fn updating_an_unknown_member_returns_member_not_found() {
     let mut cluster = Cluster::new(1);
     let MembersChange::Add(record) = add(4, true) else {
-        unreachable!("it adds");
+        unreachable!("`add` returns `MembersChange::Add`");
     };
     let duplicate = record.peer_urls.clone();
     cluster
         .change_members(1, MembersChange::Add(record))
-        .expect("a learner");
+        .unwrap();
     for peer_urls in [Vec::new(), vec!["http://{IP}:2380".to_owned()], duplicate] {
         let member = MemberId(99);
         let updated = MembersChange::UpdateUrls { member, peer_urls };

@@ -1,4 +1,4 @@
-//! A disk in memory that never fails.
+//! An in-memory disk that never fails.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use quorate_core::disk::{self, Disk, DiskError, DiskErrorKind, DiskFile};
 
 type Content = Rc<RefCell<Vec<u8>>>;
 
-/// Files by path.
+/// An in-memory file system, keyed by path. Clones share the same files.
 #[derive(Clone, Default)]
 pub(crate) struct MemoryDisk(Rc<RefCell<BTreeMap<String, Content>>>);
 
-/// One of them.
+/// An open file of a [`MemoryDisk`].
 pub(crate) struct MemoryFile(Content);
 
 fn not_found(operation: &'static str, path: &str) -> DiskError {

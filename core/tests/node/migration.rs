@@ -1,4 +1,5 @@
-//! Migration from data that real etcd 3.4 and 3.5 wrote; `data/migration/README.md` has the recipe.
+//! Tests migration from data directories written by real etcd 3.4 and 3.5.
+//! `data/migration/README.md` explains how to generate the fixtures.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -157,7 +158,7 @@ fn options() -> wal::Options {
 fn open(disk: &MemoryDisk) -> Result<(Recovered, Replica<MemoryDisk>), OpenError> {
     match replica::open(disk.clone(), options())? {
         Opened::Ready(found) => found.recover(lease::Config::default()),
-        _ => panic!("the directory holds a member"),
+        _ => panic!("the directory must contain an initialized member"),
     }
 }
 
@@ -187,7 +188,10 @@ fn assert_runs_with_etcds_members(fixture: &Fixture, disk: &MemoryDisk) {
     let (recovered, _) = open(disk).unwrap_or_else(|error| panic!("{name}: {error}"));
     let cluster = run_without_peers(disk, id, recovered);
     let node = &cluster.nodes[&id.0];
-    assert!(!node.is_leader(), "{name}: one voter of three leads alone");
+    assert!(
+        !node.is_leader(),
+        "{name}: one of three voters became leader without a quorum"
+    );
     assert_eq!(node.conf_state(), fixture.conf_state(), "{name}");
     let expected = quorate_core::member::Membership::restore(fixture.members(), Vec::new());
     assert_eq!(*node.status().members, expected.to_proto(), "{name}");
@@ -273,12 +277,13 @@ fn the_snapshot_record_of_etcd_3_5_replaces_a_lost_snap_file() {
     }
 }
 
-/// Adds what a killed etcd leaves behind and recovery would clean up.
+/// Returns the error from opening `disk`, and asserts that no file changed. First adds the
+/// temporary files that a killed etcd leaves behind, which a successful recovery would delete.
 fn open_error(mut disk: MemoryDisk) -> String {
     put_file(&mut disk, "member/wal/0.tmp", &[0; 64]);
     put_file(&mut disk, "member/snap/tmp123", b"part of a snapshot");
     let before = files(&mut disk);
-    let error = open(&disk).err().expect("the start is refused");
+    let error = open(&disk).err().unwrap();
     assert!(files(&mut disk) == before, "the directory has changed");
     error.to_string()
 }
@@ -358,7 +363,7 @@ fn an_offline_upgrade_writes_the_corrected_membership() {
 #[test]
 fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
     for fixture in [SNAPSHOTTED, fixture!("3.4-snapshotted", "snap.gz")] {
-        // A leader sends its db file with the v2 store of the same index.
+        // An etcd leader sends its `db` file together with the v2 store at the same index.
         let (snapshot, mut source) = (fixture.snapshot(), fixture.disk());
         let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
         let conf_state = snapshot.metadata.conf_state.clone();
@@ -394,8 +399,7 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         assert_eq!(cluster.nodes[&to.0].conf_state(), conf_state);
         let members = cluster.status(to.0).members;
 
-        // This disk cannot create a WAL, so the record goes behind the first entries of another
-        // one.
+        // `MemoryDisk` cannot create a WAL, so append the snapshot record to another fixture's WAL.
         put_file(&mut disk, SEGMENT, &gunzip(RESTORED_3_4.wal));
         let mut log = wal::recover(disk.clone(), options()).unwrap().wal;
         let written = &cluster.disks[&to.0];
@@ -415,7 +419,7 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
     }
 }
 
-/// A log of conf changes that follow the bootstrap of member 1.
+/// Returns a Raft log that bootstraps member 1 and then contains `changes`.
 fn log_with_changes(changes: &[ConfChange], commit: u64) -> LogContents {
     let first = quorate_core::member::bootstrap_change(&member(1));
     let entries = (1..).zip([&first].into_iter().chain(changes));
@@ -448,7 +452,7 @@ fn promote(id: u64) -> ConfChange {
     ConfChange::new(0, ConfChangeType::ConfChangeAddNode, id, context.into())
 }
 
-/// Recovers from `log` and a `db` file of etcd 3.4 at `index`.
+/// Recovers from `log` and an etcd 3.4 `db` file whose consistent index is `index`.
 fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<Recovered, String> {
     let contents = Contents {
         consistent_index: Index(index),

@@ -1,4 +1,5 @@
-//! What leaders do by themselves, by the same log and checks as operators.
+//! Tests automatic membership management, which uses the same conf changes and safety checks as an
+//! operator's requests.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ impl Cluster {
         }
     }
 
-    /// Entries must come for disks to be seen.
+    /// Writes continuously until `done` returns true. A slow disk can only be detected while
+    /// entries are being written.
     fn run_with_writes_until(&mut self, condition: &str, mut done: impl FnMut(&mut Self) -> bool) {
         for _ in 0..10_000 {
             if done(self) {
@@ -28,7 +30,7 @@ impl Cluster {
             }
             self.step();
         }
-        panic!("never came: {condition}");
+        panic!("timed out waiting for: {condition}");
     }
 
     fn take_steps(&mut self) -> Vec<Step> {
@@ -49,7 +51,7 @@ fn learner_is_promoted_automatically() {
     cluster.change_members(leader, add(4, true)).unwrap();
     cluster.join(4);
     let wait = cluster.now.after(Duration::from_secs(20));
-    cluster.run_until("nothing happens by itself", |cluster| cluster.now >= wait);
+    cluster.run_until("20 seconds without policies", |cluster| cluster.now >= wait);
     assert!(cluster.status(4).is_learner);
     cluster.set_policies(Policies {
         promote_learners_after: Duration::from_secs(3),
@@ -77,7 +79,7 @@ fn standby_learner_replaces_a_failed_member() {
     for id in cluster.nodes.keys().copied().collect::<Vec<_>>() {
         cluster.handle(id, Input::PeerActivity { member, is_active });
     }
-    cluster.run_until("the lost member is none any more", |cluster| {
+    cluster.run_until("the failed member is removed", |cluster| {
         let members = &cluster.status(leader).members;
         members.iter().all(|member| member.id != lost)
     });
@@ -100,7 +102,7 @@ fn leader_with_a_stalled_disk_transfers_leadership() {
     });
     let leader = cluster.leader();
     cluster.stalled_disks.push(leader);
-    cluster.run_with_writes_until("another one leads", |cluster| {
+    cluster.run_with_writes_until("another leader", |cluster| {
         let others = cluster.nodes.iter();
         let mut others = others.filter(|(id, _)| **id != leader);
         others.any(|(_, node)| node.is_leader())

@@ -1,4 +1,4 @@
-//! What a member does by itself when its quota is reached.
+//! Tests how a member rejects writes and raises the NOSPACE alarm when it exceeds its quota.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use quorate_proto::raftpb;
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// The first write that is not reported yet is durable now.
+    /// Reports the oldest pending write as durable.
     fn report_one_write(&mut self) {
         let (id, number) = self.pending_writes.remove(0);
         self.handle(id, Input::Written(number));
@@ -43,7 +43,7 @@ fn earlier_rejections_do_not_raise_a_disarmed_alarm_again() {
     cluster.quota_bytes = 1;
     cluster.restart(1);
     cluster.run_until("a leader", |cluster| cluster.status(1).is_published);
-    // The second write was on its way when the first one was refused: it is refused before the alarm is there.
+    // Keep two writes in flight, so that both are rejected before the alarm is applied.
     cluster.stalled_disks = vec![1];
     let first = cluster.put(1, "a", "1");
     cluster.flush(1);
@@ -61,7 +61,7 @@ fn earlier_rejections_do_not_raise_a_disarmed_alarm_again() {
     assert!(cluster.status(1).alarms.is_empty());
     cluster.wait_seconds(5);
     assert!(cluster.status(1).alarms.is_empty());
-    // What is refused now raises it again.
+    // A new rejection raises the alarm again.
     let third = cluster.put(1, "c", "1");
     assert_eq!(cluster.response(third), Err(RequestError::NoSpace));
     cluster.run_until("the alarm", |cluster| !cluster.status(1).alarms.is_empty());
@@ -89,11 +89,12 @@ fn full_member_accepts_writes_after_installing_a_smaller_snapshot() {
     } {
         revision = response.header.unwrap().revision;
     }
-    // Every member says that it is full.
+    // Wait for every member to raise its NOSPACE alarm.
     cluster.wait_seconds(5);
     assert!(!cluster.status(follower).alarms.is_empty());
     assert!(size_of(&cluster, follower) > empty + 15_000);
-    // It stands still while the others make room and forget the log, and goes on with what it held.
+    // Pause the follower while the others compact and purge their WALs. It resumes with its full
+    // store and needs a snapshot.
     let paused = cluster.nodes.remove(&follower).unwrap();
     let compact = cluster.compact(leader, revision, true);
     cluster.response(compact).unwrap();

@@ -1,4 +1,5 @@
-//! What a member answers without the log: it is never older than what was acknowledged before it was asked.
+//! Tests that queries which bypass the Raft log are linearizable: they observe every write
+//! acknowledged before they started.
 
 use quorate_core::boundary::{MembersChange, Request, Response};
 use quorate_core::node::Node;
@@ -9,8 +10,8 @@ use super::cluster::Cluster;
 use super::members::add;
 
 impl Cluster {
-    /// Asks for something that the log is not needed for, of a member whose disk lets it wait; how it is answered once the
-    /// disk has reported its writes.
+    /// Sends a query to a member whose disk is stalled, and asserts that it does not respond. Then
+    /// resumes the disk and returns the response.
     fn query_lagging_member(
         &mut self,
         id: u64,
@@ -22,7 +23,7 @@ impl Cluster {
         }
         assert!(
             !self.responses.contains_key(&ticket),
-            "from what it has: {:?}",
+            "the member responded from stale state: {:?}",
             self.responses[&ticket]
         );
         self.resume_disks();
@@ -44,7 +45,7 @@ fn lease_ids(response: Result<Response, RequestError>) -> Vec<i64> {
         Ok(Response::LeaseLeases(pb::LeaseLeasesResponse { leases, .. })) => {
             leases.iter().map(|lease| lease.id).collect()
         }
-        other => panic!("a list: {other:?}"),
+        other => panic!("expected a lease list: {other:?}"),
     }
 }
 
@@ -58,7 +59,7 @@ fn leader_with_a_slow_disk_sees_a_lease_granted_via_a_follower() {
     let Ok(Response::LeaseTimeToLive(info)) =
         cluster.query_lagging_member(leader, time_to_live(77))
     else {
-        panic!("a remaining time")
+        panic!("expected a LeaseTimeToLive response")
     };
     assert_eq!((info.id, info.ttl, info.granted_ttl), (77, 60, 60));
     let unknown = cluster.request(leader, |_| time_to_live(78));
@@ -99,11 +100,11 @@ fn leaderless_member_lists_leases_from_local_state() {
     let grant = cluster.grant(leader, 77, 60);
     cluster.response(grant).unwrap();
     let remaining = other_than(leader);
-    cluster.run_until("it is known there", |cluster| {
+    cluster.run_until("the follower applies the grant", |cluster| {
         cluster.status(remaining).applied == cluster.status(leader).applied
     });
     cluster.nodes.retain(|id, _| *id == remaining);
-    // One is asked while the lost leader is still believed in, one afterwards.
+    // Query once before the member detects the loss of its leader, and once afterward.
     let early = cluster.request(remaining, |_| Request::LeaseLeases);
     assert_eq!(lease_ids(cluster.response(early)), [77]);
     assert_eq!(cluster.status(remaining).leader, None);
@@ -129,9 +130,12 @@ fn stale_leader_does_not_serve_lease_ttls() {
     cluster.nodes.insert(old, paused);
     let late = cluster.request(old, |_| time_to_live(77));
     cluster.flush(old);
-    assert!(cluster.nodes[&old].is_leader(), "it has not heard of it");
+    assert!(
+        cluster.nodes[&old].is_leader(),
+        "the stale leader has not seen the new term"
+    );
     assert!(!cluster.responses.contains_key(&late));
-    // Its caller is to ask the next leader.
+    // This error tells the caller to retry with the new leader.
     assert_eq!(cluster.response(late), Err(RequestError::LeaderChanged));
 }
 
@@ -143,7 +147,7 @@ fn removed_leader_serves_no_reads_when_one_voter_remains() {
     let remaining = 3 - leader;
     cluster.change_members(leader, add(3, true)).unwrap();
     cluster.join(3);
-    // The learner's disk is slow, so that it does not know yet who was removed.
+    // Stall the learner's disk, so that it does not apply the leader's removal.
     cluster.stalled_disks = vec![3];
     cluster.remove_leader_without_transfer(leader);
     cluster.run_until("the last voter leads", |cluster| {
@@ -157,7 +161,10 @@ fn removed_leader_serves_no_reads_when_one_voter_remains() {
     (0..10).for_each(|_| cluster.step());
     cluster.resume_disks();
     (0..10).for_each(|_| cluster.step());
-    assert!(!cluster.responses.contains_key(&read), "by whom?");
+    assert!(
+        !cluster.responses.contains_key(&read),
+        "a removed leader confirmed the read"
+    );
     cluster.partitioned.clear();
     assert_eq!(cluster.response(read), Ok(Response::ReadReady));
     assert_eq!(cluster.read(3, "key").as_deref(), Some("new"));

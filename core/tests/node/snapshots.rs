@@ -1,4 +1,4 @@
-//! Snapshots to followers that the log cannot help any more.
+//! Tests snapshot transfer to followers that need entries which the leader has purged.
 
 use quorate_core::auth::Identity;
 use quorate_core::boundary::{Input, MembersChange, Request, Response};
@@ -13,7 +13,8 @@ use quorate_proto::{etcdserverpb as pb, raftpb};
 use super::cluster::{Cluster, TICK, member};
 
 impl Cluster {
-    /// Writes, and makes a checkpoint that lets every running member purge its log.
+    /// Writes `puts` keys, then checkpoints every running member so that it purges its WAL. Returns
+    /// the highest checkpoint index.
     pub(super) fn purge(&mut self, puts: u64) -> Index {
         for number in 0..puts {
             let leader = self.leader();
@@ -25,14 +26,15 @@ impl Cluster {
             let ticket = self.request(id, |_| Request::Checkpoint);
             match self.response(ticket) {
                 Ok(Response::Checkpointed(index)) => purged = purged.max(index),
-                other => panic!("no checkpoint: {other:?}"),
+                other => panic!("expected a checkpoint: {other:?}"),
             }
         }
         self.step();
         purged
     }
 
-    /// A follower that the log cannot help any more; it is down.
+    /// Returns a cluster and the ID of a stopped follower that is too far behind to catch up from
+    /// the WAL.
     fn with_follower_needing_snapshot(size: u64) -> (Self, u64) {
         let mut cluster = Self::new(size);
         cluster.log_bytes_in_memory_max = 1000;
@@ -55,7 +57,7 @@ impl Cluster {
     fn catch_up(&mut self, id: u64) {
         let leader = self.leader();
         let applied = self.status(leader).applied;
-        self.run_until("it catches up", |cluster| {
+        self.run_until("the member catches up", |cluster| {
             cluster.status(id).applied >= applied
         });
         let (follower_view, leader_view) = (self.nodes[&id].view(), self.nodes[&leader].view());
@@ -79,12 +81,16 @@ fn follower_behind_the_purged_wal_receives_a_snapshot() {
     assert_eq!(cluster.read(follower, "after").as_deref(), Some("all"));
     cluster.restart(follower);
     cluster.catch_up(follower);
-    assert_eq!(cluster.snapshots.len(), 1, "what was installed is there");
+    assert_eq!(
+        cluster.snapshots.len(),
+        1,
+        "a restart must not need a second snapshot"
+    );
 }
 
 #[test]
 fn snapshot_term_never_exceeds_the_senders_term() {
-    // `Cluster::send_snapshot` looks at each of them.
+    // `Cluster::send_snapshot` asserts this property for every snapshot.
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     for round in 1..=3 {
         let leader = cluster.leader();
@@ -157,16 +163,14 @@ fn an_installed_snapshot_is_not_acknowledged_before_it_is_durable() {
     cluster
         .nodes
         .retain(|id, _| [leader, follower].contains(id));
-    cluster.run_until("it is sent a snapshot", |cluster| {
-        !cluster.snapshots.is_empty()
-    });
+    cluster.run_until("the snapshot", |cluster| !cluster.snapshots.is_empty());
     let ticket = cluster.put(leader, "needs", "both");
     for _ in 0..300 {
         cluster.step();
     }
     assert!(
         !cluster.responses.contains_key(&ticket),
-        "the follower has said nothing of its disk"
+        "the write committed before the follower's snapshot was durable"
     );
     cluster.resume_disks();
     assert!(cluster.run_until_response(ticket));
@@ -174,7 +178,7 @@ fn an_installed_snapshot_is_not_acknowledged_before_it_is_durable() {
 
 impl Cluster {
     fn run_until_response(&mut self, ticket: u64) -> bool {
-        self.run_until("an answer", |cluster| {
+        self.run_until("a response", |cluster| {
             cluster.responses.contains_key(&ticket)
         });
         true
@@ -198,13 +202,13 @@ fn pending_physical_compaction_completes_on_snapshot_install() {
         let put = cluster.put(follower, "key", value);
         cluster.response(put).unwrap();
     }
-    // Somebody reads there, so that the rows cannot go yet.
+    // Pin the follower's store, so that the physical compaction cannot finish.
     let view = cluster.nodes[&follower].view();
     let reader = view.pin();
     let compaction = cluster.compact(follower, view.revision().0, true);
     (0..100).for_each(|_| cluster.step());
     assert!(!cluster.responses.contains_key(&compaction));
-    // It stands still while the others go on.
+    // Pause the follower until it needs a snapshot.
     let paused = cluster.nodes.remove(&follower).unwrap();
     cluster.purge(30);
     cluster.nodes.insert(follower, paused);
@@ -221,7 +225,8 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
     cluster.restart(follower);
     cluster.catch_up(follower);
     let index = cluster.snapshots[0].1;
-    // The image is in place, and nothing of the log's write has survived.
+    // Simulate a crash after the snapshot file was installed, but before the WAL record was
+    // written.
     let mut disk = before;
     disk.files = cluster.disks[&follower].files.clone();
     assert!(
@@ -234,7 +239,7 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
     assert_eq!(
         cluster.status(follower).applied,
         Index(index),
-        "the image is ahead of the log"
+        "recovery must use the snapshot, which is ahead of the WAL"
     );
     cluster.catch_up(follower);
 }
@@ -242,7 +247,8 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
 #[test]
 fn lost_snapshot_is_sent_again() {
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
-    // It answers, so that the leader learns what it lacks; the image is lost on its way.
+    // Raft messages still arrive, so the leader learns that the follower needs a snapshot, but the
+    // first two transfers fail.
     cluster.lost_snapshots = 2;
     cluster.restart(follower);
     cluster.catch_up(follower);
@@ -255,7 +261,9 @@ fn new_member_receives_a_snapshot_that_includes_it() {
     let mut cluster = Cluster::new(1);
     cluster.log_bytes_in_memory_max = 1000;
     cluster.restart(1);
-    cluster.run_until("it leads", |cluster| cluster.nodes[&1].is_leader());
+    cluster.run_until("the member becomes leader", |cluster| {
+        cluster.nodes[&1].is_leader()
+    });
     let purged = cluster.purge(30);
     let mut learner = member(2);
     learner.name.clear();
@@ -269,7 +277,7 @@ fn new_member_receives_a_snapshot_that_includes_it() {
     let (_, index) = cluster.snapshots[0];
     assert!(
         index > purged.0,
-        "the checkpoint before it was added does not know it"
+        "the older checkpoint does not include the new member"
     );
     assert!(cluster.status(2).is_learner);
     while cluster.change_members(1, MembersChange::Promote(MemberId(2)))
@@ -335,7 +343,7 @@ fn snapshot_replaces_the_active_alarms() {
     let mut cluster = Cluster::new(3);
     set(&mut cluster, Activate, 7);
     let follower = cluster.leader() % 3 + 1;
-    cluster.run_until("it knows the alarm", |cluster| {
+    cluster.run_until("the follower applies the alarm", |cluster| {
         cluster.status(follower).alarms.len() == 1
     });
     cluster.log_bytes_in_memory_max = 1000;
@@ -371,11 +379,11 @@ fn campaign_right_after_restart_needs_no_purged_entries() {
     let candidate = if leader == 1 { 2 } else { 1 };
     let put = cluster.put(candidate, "after", "the purge");
     cluster.response(put).unwrap();
-    // The next image is in place, and what the log says of it has not survived.
+    // Simulate a crash after the next checkpoint file was written, but before its WAL record.
     let mut disk = cluster.disks[&candidate].clone();
     let checkpoint = cluster.request(candidate, |_| Request::Checkpoint);
     let Ok(Response::Checkpointed(index)) = cluster.response(checkpoint) else {
-        panic!("no checkpoint")
+        panic!("expected a checkpoint")
     };
     disk.files = cluster.disks[&candidate].files.clone();
     assert!(
@@ -395,7 +403,9 @@ fn campaign_right_after_restart_needs_no_purged_entries() {
     };
     let from = MemberId(leader);
     cluster.handle(candidate, Input::Receive { from, message });
-    cluster.run_until("it leads", |cluster| cluster.nodes[&candidate].is_leader());
+    cluster.run_until("the member becomes leader", |cluster| {
+        cluster.nodes[&candidate].is_leader()
+    });
     let put = cluster.put(candidate, "after", "all");
     cluster.response(put).unwrap();
 }

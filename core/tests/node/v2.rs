@@ -1,5 +1,5 @@
-//! Entries of etcd's v2 API, which an old log may still hold: those that mean nothing any more are skipped, all others
-//! refused, by the index and with a way out.
+//! Tests the replay of v2 API entries from an old etcd WAL. Entries that have no effect are
+//! skipped. Any other v2 entry stops the member with an error that gives its index and a remedy.
 
 use std::io::Read as _;
 
@@ -12,30 +12,32 @@ use quorate_proto::raftpb::Entry;
 use super::cluster::{Cluster, Disk};
 use super::memory_disk::MemoryDisk;
 
-/// The log of a real etcd 3.5.1: twenty puts of `k<n>` and a deletion, after its own name and version.
+/// A WAL from a real etcd 3.5.1: the member's attributes and the cluster version, then twenty puts
+/// of `k<n>` and one delete.
 const WAL_3_5: &[u8] = include_bytes!("../data/wal/etcd-3.5.1.wal.gz");
 
-/// A field of bytes, as protocol buffers write it.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let mut encoded = vec![number << 3 | 2, content.len() as u8];
     encoded.extend(content);
     encoded
 }
 
-/// `etcdserverpb.Request` of the v2 API.
+/// Encodes an `etcdserverpb.Request` of the v2 API.
 fn v2_request(method: &str, path: &str) -> Vec<u8> {
     let id = vec![1 << 3, 77];
     let (method, path) = (method.as_bytes(), path.as_bytes());
     [id, field(2, method), field(3, path), field(4, b"bar")].concat()
 }
 
-/// A member that finds this entry behind its own, and one more put after it. Answers the entry's index.
+/// Restarts a single-member cluster after appending a committed entry with `data`, followed by one
+/// more put. Returns the cluster and the index of that entry.
 fn restarted_with(data: Vec<u8>) -> (Cluster, u64) {
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "key", "value");
     cluster.response(ticket).unwrap();
     let disk = cluster.disks.get_mut(&1).unwrap();
-    let index = disk.entries.last_key_value().expect("entries").0 + 1;
+    let index = disk.entries.last_key_value().unwrap().0 + 1;
     let last = disk.entries[&(index - 1)].clone();
     let term = disk.hard_state.term;
     let entry = Entry::normal(term, index, Bytes::from(data));
@@ -52,7 +54,7 @@ fn restarted_with(data: Vec<u8>) -> (Cluster, u64) {
 
 #[test]
 fn v2_write_stops_the_member_before_later_entries_are_applied() {
-    // As etcd 2 wrote it, and as etcd 3 did.
+    // etcd 2 wrote the request directly, and etcd 3 wrapped it in an `InternalRaftRequest`.
     let put = v2_request("PUT", "/1/foo");
     let wrapped = [vec![1 << 3, 77], field(2, &put)].concat();
     for (data, expected) in [
@@ -72,7 +74,9 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
             cluster.disks[&1].entries.clone(),
             cluster.disks[&1].hard_state,
         );
-        cluster.run_until("it stops", |cluster| cluster.stopped.contains_key(&1));
+        cluster.run_until("the member exits", |cluster| {
+            cluster.stopped.contains_key(&1)
+        });
         let reason = &cluster.stopped[&1];
         for part in [
             format!("cannot apply the Raft log entry at index {index}"),
@@ -81,7 +85,11 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
         ] {
             assert!(reason.contains(&part), "{reason}");
         }
-        assert_eq!(cluster.nodes[&1].view().revision().0, 2, "one put");
+        assert_eq!(
+            cluster.nodes[&1].view().revision().0,
+            2,
+            "only the first put is applied"
+        );
         let disk = &cluster.disks[&1];
         assert_eq!((disk.entries.clone(), disk.hard_state), before);
     }
@@ -91,10 +99,14 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
 fn names_and_versions_that_etcd_before_3_6_wrote_are_skipped() {
     for path in ["/0/members/8e9e05c52164694d/attributes", "/0/version"] {
         let (mut cluster, _) = restarted_with(v2_request("PUT", path));
-        cluster.run_until("it leads and has published itself", |cluster| {
+        cluster.run_until("the member has published itself", |cluster| {
             cluster.nodes[&1].status().is_published
         });
-        assert_eq!(cluster.nodes[&1].view().revision().0, 3, "two puts");
+        assert_eq!(
+            cluster.nodes[&1].view().revision().0,
+            3,
+            "both puts are applied"
+        );
         assert_eq!(cluster.status(1).members[0].name, "m1");
     }
 }
@@ -102,7 +114,7 @@ fn names_and_versions_that_etcd_before_3_6_wrote_are_skipped() {
 #[test]
 fn health_probes_and_v2_expirations_are_skipped() {
     for (method, path) in [("QGET", ""), ("QGET", "/1/foo"), ("SYNC", "")] {
-        // As etcd encodes them: with an empty value, and `Dir` set to false.
+        // etcd encodes these requests with an empty value and with `Dir` set to false.
         let (method, path) = (field(2, method.as_bytes()), field(3, path.as_bytes()));
         let request = [
             vec![1 << 3, 77],
@@ -113,7 +125,11 @@ fn health_probes_and_v2_expirations_are_skipped() {
         ];
         let (mut cluster, _) = restarted_with(request.concat());
         assert_eq!(cluster.read(1, "key").as_deref(), Some("value"));
-        assert_eq!(cluster.nodes[&1].view().revision().0, 3, "two puts");
+        assert_eq!(
+            cluster.nodes[&1].view().revision().0,
+            3,
+            "both puts are applied"
+        );
     }
 }
 
@@ -136,7 +152,7 @@ fn etcd_3_5_wal_is_replayed_completely() {
     };
     cluster.disks.insert(id, disk);
     cluster.restart(id);
-    cluster.run_until("it leads and has published itself", |cluster| {
+    cluster.run_until("the member has published itself", |cluster| {
         cluster.nodes[&id].status().is_published
     });
     assert!(cluster.status(id).applied > Index(26));

@@ -1,4 +1,4 @@
-//! `alarm list` and `alarm disarm`.
+//! The `alarm list` and `alarm disarm` commands.
 
 use std::ffi::OsString;
 
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 
-/// `alarm`.
+/// Arguments of `alarm`.
 #[derive(Debug, Args)]
 pub(crate) struct Alarm {
     #[command(subcommand)]
@@ -33,7 +33,6 @@ enum AlarmCommand {
 }
 
 impl Alarm {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (name, args, disarms) = match &self.command {
             AlarmCommand::List { args } => ("list", args, false),
@@ -54,12 +53,13 @@ impl Alarm {
     }
 }
 
-/// All alarms.
+/// Returns all active alarms.
 pub(super) async fn list(client: &Client) -> Result<pb::AlarmResponse, ClientError> {
     client.alarm(pb::AlarmRequest::default()).await
 }
 
-/// Clears every alarm that there is; the answer has no header, since there may have been several.
+/// Clears every active alarm and returns the cleared alarms. The response has no header because it
+/// merges the results of several RPCs.
 async fn disarm(client: &Client) -> Result<pb::AlarmResponse, ClientError> {
     let mut cleared = pb::AlarmResponse::default();
     for alarm in list(client).await?.alarms {

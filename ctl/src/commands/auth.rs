@@ -1,4 +1,4 @@
-//! `auth enable`, `auth disable`, `auth status` and `auth init`.
+//! The `auth enable`, `auth disable`, `auth status` and `auth init` commands.
 
 use std::ffi::OsString;
 
@@ -11,10 +11,10 @@ use crate::failure::{Exit, Failure, describe_error};
 use crate::globals::{CallTimeout, Context};
 use crate::output::{self, Output};
 
-/// The user and the role that auth cannot be without.
+/// The name of the user and of the role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
 
-/// `auth`.
+/// Arguments of `auth`.
 #[derive(Debug, Args)]
 pub(crate) struct Auth {
     #[command(subcommand)]
@@ -38,7 +38,8 @@ enum AuthCommand {
         #[arg(hide = true)]
         args: Vec<OsString>,
     },
-    /// Creates the root user and enables authentication, unless it is already enabled (not in etcdctl)
+    /// Creates the root user and enables authentication, unless it is already enabled (not in
+    /// etcdctl)
     Init {
         /// Password to give the root user
         #[arg(long, default_value = "")]
@@ -49,7 +50,6 @@ enum AuthCommand {
 }
 
 impl Auth {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (name, args) = match &self.command {
             AuthCommand::Enable { args } => ("enable", args),
@@ -95,7 +95,8 @@ impl Auth {
     }
 }
 
-/// Switches auth on; makes the role `root` and gives it to the user `root` when that is all that is missing.
+/// Enables authentication. If the `root` user lacks the `root` role, creates and grants the role,
+/// then retries.
 async fn enable(client: &Client) -> Result<(), ClientError> {
     loop {
         match client.auth_enable(pb::AuthEnableRequest {}).await {
@@ -106,7 +107,7 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
         }
         let name = ROOT.to_string();
         match client.role_add(pb::AuthRoleAddRequest { name }).await {
-            // An interrupted run can leave the role without the grant.
+            // An interrupted earlier run may have created the role without granting it.
             Err(error) if error.to_string() != "etcdserver: role name already exists" => {
                 return Err(error);
             }
@@ -119,7 +120,8 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
     }
 }
 
-/// Works without credentials: a server rejects a caller only when authentication is enabled.
+/// Returns whether authentication is enabled. This works without credentials, because a server
+/// rejects the request only when authentication is enabled.
 async fn is_enabled(client: &Client) -> Result<bool, ClientError> {
     const REJECTIONS: [&str; 3] = [
         "etcdserver: user name is empty",

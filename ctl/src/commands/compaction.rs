@@ -1,4 +1,4 @@
-//! `compaction`.
+//! The `compaction` command, which discards the key history before a revision.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +21,6 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let [revision] = self.args.as_slice() else {
             return Err(Failure::arguments("compaction command needs 1 argument"));

@@ -1,4 +1,4 @@
-//! `completion`: scripts that complete commands and flags in a shell.
+//! The `completion` command, which generates shell completion scripts.
 
 use std::ffi::OsString;
 
@@ -9,7 +9,7 @@ use quorate_etcd_cli::cobra::error_messages;
 use crate::cobra::NAME;
 use crate::failure::{Exit, Failure};
 
-/// The shells that etcdctl knows.
+/// The shells that etcdctl supports.
 const SHELLS: [(&str, Shell); 4] = [
     ("bash", Shell::Bash),
     ("zsh", Shell::Zsh),
@@ -17,7 +17,7 @@ const SHELLS: [(&str, Shell); 4] = [
     ("powershell", Shell::PowerShell),
 ];
 
-/// `completion`.
+/// Arguments of `completion`.
 #[derive(Debug, Args)]
 pub(crate) struct Completion {
     /// bash, zsh, fish or powershell
@@ -25,7 +25,7 @@ pub(crate) struct Completion {
 }
 
 impl Completion {
-    /// Prints the script.
+    /// Prints the completion script for the requested shell.
     pub(super) fn run(self, definition: clap::Command) -> Result<(), Failure> {
         let [name] = &self.args[..] else {
             let message = error_messages::not_one_argument(self.args.len());
@@ -43,14 +43,16 @@ impl Completion {
     }
 }
 
-/// The commands with the values that some of their arguments take, which are checked elsewhere.
+/// Adds the possible values of some arguments to the command definition, so that the shell can
+/// complete them. The commands validate these values themselves, so clap does not otherwise know
+/// them.
 fn with_value_hints(command: clap::Command, shell: Shell) -> clap::Command {
     let is_completion = command.get_name() == "completion";
     let command = command.mut_args(|argument| match argument.get_id().as_str() {
         "write_out" => argument.value_parser(["fields", "json", "protobuf", "simple", "table"]),
         "load" => argument.value_parser(["s", "m", "l", "xl"]),
         "args" if is_completion => argument.value_parser(SHELLS.map(|(name, _)| name)),
-        // In place of keys and the like, this shell would offer the word `[ARGS]...`.
+        // Without an empty value list, bash would suggest the literal placeholder `[ARGS]...`.
         _ if shell == Shell::Bash && argument.is_positional() => argument.value_parser([""; 0]),
         _ => argument,
     });

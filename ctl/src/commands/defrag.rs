@@ -1,4 +1,4 @@
-//! `defrag`: each endpoint is asked by itself, one after the other.
+//! The `defrag` command, which defragments each endpoint in turn.
 
 use std::ffi::OsString;
 use std::time::Instant;
@@ -21,7 +21,6 @@ pub(crate) struct Defrag {
 }
 
 impl Defrag {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let session = context.open(CallTimeout::FromFlag).await?;
         let mut has_failed = false;

@@ -1,4 +1,4 @@
-//! `del`.
+//! The `del` command, which deletes a key or a range of keys.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -13,10 +13,10 @@ use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 use crate::range::key_range;
 
-/// The time to think again about a range.
+/// The time that the user has to cancel a range deletion given without `--range`.
 const RANGE_WARNING_DELAY: Duration = Duration::from_secs(2);
 
-/// Flags of `del`, here and in transactions.
+/// Arguments of `del`, on the command line or in a `txn` operation.
 #[derive(Debug, Args)]
 pub(crate) struct Del {
     /// <key> [range_end]
@@ -36,7 +36,6 @@ pub(crate) struct Del {
 }
 
 impl Del {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let request = self.request()?;
         let session = context.open(CallTimeout::FromFlag).await?;
@@ -45,7 +44,8 @@ impl Del {
         session.printer.print(Output::Delete(&response))
     }
 
-    /// The request that the arguments mean; a range without `--range` is warned about, and waits.
+    /// Builds the request from the arguments. If a range end is given without `--range`, prints a
+    /// warning and sleeps so that the user can cancel.
     pub(crate) fn request(self) -> Result<pb::DeleteRangeRequest, Failure> {
         let args: Vec<Vec<u8>> = self.args.into_iter().map(OsStringExt::into_vec).collect();
         let (key, range_end) = match args.as_slice() {

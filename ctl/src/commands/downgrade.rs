@@ -1,4 +1,4 @@
-//! `downgrade validate`, `downgrade enable`, `downgrade cancel`.
+//! The `downgrade validate`, `downgrade enable` and `downgrade cancel` commands.
 
 use std::ffi::{OsStr, OsString};
 
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 
-/// `downgrade`.
+/// Arguments of `downgrade`.
 #[derive(Debug, Args)]
 pub(crate) struct Downgrade {
     #[command(subcommand)]
@@ -38,7 +38,6 @@ enum DowngradeCommand {
 }
 
 impl Downgrade {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (verb, action, version) = match &self.command {
             DowngradeCommand::Validate { args } => {

@@ -1,4 +1,5 @@
-//! `elect`: runs for an office and holds it until a signal, or shows its holder.
+//! The `elect` command: campaigns in an election and holds leadership until SIGINT or SIGTERM, or
+//! observes the election's leaders.
 
 use std::error::Error as _;
 use std::ffi::{OsStr, OsString};
@@ -15,12 +16,12 @@ use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::Output;
 
-/// Seconds without a renewal after which the office is free.
+/// TTL in seconds of the candidate's lease. Leadership is lost when the lease expires.
 const TTL: i64 = 60;
-/// Between two tries to reach a server.
+/// Delay between attempts to reconnect to a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// `elect`.
+/// Arguments of `elect`.
 #[derive(Debug, Args)]
 pub(crate) struct Elect {
     /// <election-name> [proposal]
@@ -31,7 +32,7 @@ pub(crate) struct Elect {
 }
 
 impl Elect {
-    /// Campaigns or observes.
+    /// Observes the election with `--listen`, and otherwise campaigns in it.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match (&self.args[..], self.listen) {
             ([name], true) => observe(context, name).await,
@@ -80,7 +81,8 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     }
 }
 
-/// Goes on with another member when one is lost; what was shown is not shown again.
+/// Prints each new leader of the election. Reconnects if the connection is lost, without printing a
+/// leader twice.
 async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure> {
     let mut last_printed = KeyValue::default();
     loop {
@@ -116,7 +118,10 @@ async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure>
     }
 }
 
-/// Whether the member is gone. These services call every refusal Unknown; what comes from the connection has a cause.
+/// Returns whether the error is a connection failure rather than a rejection by the server.
+///
+/// The election service reports every rejection with the code `Unknown`, so a transport error is
+/// recognized by having a `source`.
 fn is_connection_lost(error: &ClientError) -> bool {
     match error {
         ClientError::Status(status) => {

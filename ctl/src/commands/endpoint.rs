@@ -1,4 +1,5 @@
-//! `endpoint health`, `endpoint status`, `endpoint hashkv`: each endpoint is asked by itself.
+//! The `endpoint health`, `endpoint status` and `endpoint hashkv` commands, which query each
+//! endpoint separately.
 
 use std::ffi::OsString;
 use std::time::Instant;
@@ -15,7 +16,7 @@ use crate::failure::{Exit, Failure, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context, Session, parse_int_flag};
 use crate::output::{HashKv, Health, Output, Status};
 
-/// `endpoint`.
+/// Arguments of `endpoint`.
 #[derive(Debug, Args)]
 pub(crate) struct Endpoint {
     /// use all endpoints from the cluster member list
@@ -48,7 +49,6 @@ enum EndpointCommand {
 }
 
 impl Endpoint {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let session = context.open(CallTimeout::FromFlag).await?;
         let clients = clients(&session, self.cluster).await?;
@@ -60,7 +60,8 @@ impl Endpoint {
     }
 }
 
-/// A client for each endpoint that was given, or for each client URL of the cluster's members.
+/// Returns one client per configured endpoint or, if `cluster` is set, per client URL in the member
+/// list.
 pub(super) async fn clients(session: &Session, cluster: bool) -> Result<Vec<Client>, Failure> {
     let endpoints: Vec<client::Endpoint> = if cluster {
         let members = session.client.member_list(true).await.map_err(|error| {
@@ -90,7 +91,7 @@ pub(super) fn name(client: &Client) -> String {
     client.endpoints()[0].to_string()
 }
 
-/// Asks all at once; the order of the output is that of the answers.
+/// Checks all endpoints concurrently and prints the results in order of completion.
 async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> {
     let mut checks = JoinSet::new();
     for client in clients {
@@ -104,7 +105,8 @@ async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// A linearizable read of any key goes through consensus; so does the refusal of one.
+/// Checks an endpoint with a linearizable read, then checks for alarms. A permission error counts
+/// as success, because that read also went through consensus.
 async fn check_health(client: &Client) -> Health {
     let start = Instant::now();
     let request = pb::RangeRequest {
@@ -124,7 +126,7 @@ async fn check_health(client: &Client) -> Health {
     }
 }
 
-/// Empty when there is no alarm.
+/// Returns an error message that lists the active alarms, or an empty string if there are none.
 async fn describe_alarms(client: &Client) -> String {
     let Ok(response) = alarm::list(client).await else {
         return "Unable to fetch the alarm list".to_string();

@@ -1,4 +1,4 @@
-//! `get`.
+//! The `get` command, which reads a key or a range of keys.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -13,7 +13,7 @@ use crate::globals::{CallTimeout, Context, parse_int_flag};
 use crate::output::{Format, Output};
 use crate::range::key_range;
 
-/// Flags of `get`, here and in transactions.
+/// Arguments of `get`, on the command line or in a `txn` operation.
 #[derive(Debug, Args)]
 pub(crate) struct Get {
     /// <key> [range_end]
@@ -66,7 +66,6 @@ pub(crate) struct Get {
 }
 
 impl Get {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (count_only, values_only) = (self.count_only, self.print_value_only);
         let stream = self.stream;
@@ -79,7 +78,7 @@ impl Get {
         };
         let response = result.map_err(|error| Failure::rpc(&error))?;
 
-        // Only now: etcdctl, too, asks first.
+        // Like etcdctl, check the output format only after the request has succeeded.
         if count_only && session.printer.format != Format::Fields {
             let message = "--count-only is only for `--write-out=fields`";
             return Err(Failure::arguments(message));
@@ -92,7 +91,7 @@ impl Get {
         session.printer.print(Output::Range(&response))
     }
 
-    /// The request that the arguments mean.
+    /// Validates the arguments and builds the range request.
     pub(crate) fn request(self) -> Result<pb::RangeRequest, Failure> {
         let mut args = self.args.into_iter().map(OsStringExt::into_vec);
         let Some(key) = args.next() else {
@@ -165,7 +164,8 @@ fn sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
         }
     };
     if (sort_order, sort_target) == (SortOrder::Ascend, SortTarget::Key) {
-        // The order that answers have anyway; asked for, it would cost the server a sort of all keys.
+        // Responses are already in ascending key order. Requesting that order explicitly would make
+        // the server sort all the keys.
         return Ok((SortOrder::None, SortTarget::Key));
     }
     Ok((sort_order, sort_target))

@@ -1,4 +1,4 @@
-//! `lease grant`, `revoke`, `timetolive`, `list`, `keep-alive`.
+//! The `lease` commands: `grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -15,10 +15,10 @@ use crate::failure::{Exit, Failure, describe_error};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::{Format, Output};
 
-/// Between two tries to reach a server.
+/// Delay between attempts to reconnect to a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// `lease`.
+/// Arguments of `lease`.
 #[derive(Debug, Args)]
 pub(crate) struct Lease {
     #[command(subcommand)]
@@ -61,7 +61,6 @@ enum LeaseCommand {
 }
 
 impl Lease {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self.command {
             LeaseCommand::Grant { args } => grant(context, &args).await,
@@ -86,7 +85,7 @@ fn lease_id(text: &[u8]) -> Result<i64, Failure> {
     })
 }
 
-/// Some lease commands call every error one of the connection.
+/// Converts any error to the connection exit code, as some of etcdctl's lease commands do.
 fn connection_failure(error: ClientError) -> Failure {
     Failure::new(Exit::Connection, describe_error(&error))
 }
@@ -162,18 +161,20 @@ async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<
     Ok(())
 }
 
-/// A keep-alive stream and the way into it.
+/// Both directions of a `LeaseKeepAlive` stream.
 struct KeepAliveStream {
     requests: tokio::sync::mpsc::Sender<pb::LeaseKeepAliveRequest>,
     responses: Streaming<pb::LeaseKeepAliveResponse>,
 }
 
 impl KeepAliveStream {
-    /// Opens one with its first request sent.
+    /// Opens a stream and sends the first keep-alive request for the lease `id`.
     async fn open(client: &Client, id: i64) -> Result<Self, ClientError> {
         let (requests, receiver) = tokio::sync::mpsc::channel(1);
         let request = pb::LeaseKeepAliveRequest { id };
-        requests.try_send(request).expect("the channel is new");
+        requests
+            .try_send(request)
+            .expect("a new channel has capacity for one request");
         let responses = client.lease_keep_alive(receiver).await?;
         Ok(Self {
             requests,
@@ -192,7 +193,7 @@ impl KeepAliveStream {
     }
 }
 
-/// Repeats until a server has an answer, good or bad.
+/// Renews the lease once, retrying for as long as the error is `Unavailable` or `Internal`.
 async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
     loop {
         let result = match KeepAliveStream::open(&session.client, id).await {
@@ -213,8 +214,8 @@ async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
     }
 }
 
-/// Renews at every third of the time to live until the lease is gone, or must be gone since no server could be reached
-/// for as long as it lives.
+/// Renews the lease every third of its TTL. Returns when the server reports that the lease is gone,
+/// or when no renewal has succeeded for a whole TTL, so that it must have expired.
 pub(super) async fn renew_until_expired(
     session: &Session,
     id: i64,

@@ -1,4 +1,5 @@
-//! A lease that is kept alive while a command has something by it, and the signals that end such a command.
+//! Lease sessions for `lock` and `elect`, which keep a lease alive while they hold a key, and the
+//! shutdown signals of long-running commands.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -12,7 +13,7 @@ use crate::failure::Failure;
 use crate::globals::Session;
 use crate::output::Output;
 
-/// SIGINT and SIGTERM, which end the command in good order.
+/// Listens for SIGINT and SIGTERM, which request a graceful shutdown.
 pub(super) struct ShutdownSignal([Signal; 2]);
 
 impl ShutdownSignal {
@@ -21,7 +22,7 @@ impl ShutdownSignal {
         Ok(Self([interrupt, signal(SignalKind::terminate())?]))
     }
 
-    /// Waits for the first one.
+    /// Waits for the next SIGINT or SIGTERM.
     pub(super) async fn recv(&mut self) {
         let [interrupt, terminate] = &mut self.0;
         tokio::select! {
@@ -31,20 +32,21 @@ impl ShutdownSignal {
     }
 }
 
-/// A new lease.
+/// Grants a lease with a TTL of `ttl` seconds and returns its ID.
 pub(super) async fn grant(session: &Session, ttl: i64) -> Result<i64, Failure> {
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
     let granted = session.client.lease_grant(request).await;
     Ok(granted.map_err(|error| Failure::rpc(&error))?.id)
 }
 
-/// Keeps a lease until it is lost.
+/// Keeps the lease alive, and returns when it has expired or been revoked.
 pub(super) async fn keep_alive(session: &Session, lease: i64) {
-    // Nothing that is done at a renewal fails.
+    // Only the renewal callback can produce an error, and this callback never fails.
     let _ = lease::renew_until_expired(session, lease, |_| Ok(())).await;
 }
 
-/// Reads a key that was just made, and shows it.
+/// Reads and prints a newly created lock or election key. Fails with `missing_error` if the key is
+/// already gone.
 pub(super) async fn print_key(
     session: &Session,
     key: Bytes,

@@ -1,4 +1,5 @@
-//! `lock`: holds a lock until a signal, or while a program runs.
+//! The `lock` command, which holds a distributed lock until SIGINT or SIGTERM, or while a child
+//! process runs.
 
 use std::ffi::OsString;
 
@@ -9,7 +10,7 @@ use super::watch::describe_exit;
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, parse_int_flag};
 
-/// `lock`.
+/// Arguments of `lock`.
 #[derive(Debug, Args)]
 pub(crate) struct Lock {
     /// <lockname> [exec-command arg1 arg2 ...]
@@ -20,7 +21,7 @@ pub(crate) struct Lock {
 }
 
 impl Lock {
-    /// Waits for the lock, and gives it back in the end.
+    /// Acquires the lock, runs the child process or waits for a signal, then releases the lock.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Some((name, program)) = self.args.split_first() else {
             let message = "lock takes a lock name argument and an optional command to execute";
@@ -49,7 +50,7 @@ impl Lock {
                 .env("ETCD_LOCK_KEY", String::from_utf8_lossy(&lock.key).as_ref())
                 .env("ETCD_LOCK_REV", revision.to_string());
             let mut running = std::pin::pin!(command.status());
-            // The program goes on where the lock is lost: it may look at the key.
+            // The child keeps running if the lock is lost; it can check `ETCD_LOCK_KEY` itself.
             let exit_status = tokio::select! {
                 exit_status = &mut running => exit_status,
                 () = &mut lease_lost => running.await,

@@ -1,7 +1,9 @@
-//! `make-mirror`: copies keys into another cluster, and then whatever happens to them, until it is stopped.
+//! The `make-mirror` command: copies keys to another cluster, then watches the source and
+//! replicates every change until it is stopped.
 //!
 //! ```text
-//!   all keys at one revision, in pages ─► puts      then: events after that revision ─► a transaction each
+//!   1. paginated range at one revision ─► one put per key
+//!   2. watch from the next revision    ─► one transaction per revision
 //! ```
 
 use std::ffi::OsString;
@@ -21,13 +23,13 @@ use crate::failure::{Exit, Failure};
 use crate::globals::{CallTimeout, Context, Destination, parse_int_flag};
 use crate::range::prefix_range;
 
-/// Keys in a page of the first copy.
+/// Number of keys per range request during the initial copy.
 const PAGE_KEYS: i64 = 1000;
-/// Between two looks at how many changes were carried over.
+/// Interval at which the number of mirrored changes is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// `make-mirror`.
+/// Arguments of `make-mirror`.
 #[derive(Debug, Args)]
 pub(crate) struct MakeMirror {
     /// <destination>
@@ -63,13 +65,14 @@ pub(crate) struct MakeMirror {
     /// Destination username[:password] for authentication (prompt if password is not supplied)
     #[arg(long, default_value = "")]
     dest_user: String,
-    /// Destination password for authentication (if this option is used, --user option shouldn't include password)
+    /// Destination password for authentication (if this option is used, --user option shouldn't
+    /// include password)
     #[arg(long, default_value = "")]
     dest_password: String,
 }
 
 impl MakeMirror {
-    /// Copies until something fails.
+    /// Mirrors keys until an error occurs.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let [destination] = &self.args[..] else {
             let message = "make-mirror takes one destination argument";
@@ -115,23 +118,23 @@ impl MakeMirror {
     }
 }
 
-/// The copy so far.
+/// The state of a running mirror.
 struct Mirror {
     source: Client,
     destination: Client,
     prefix: Vec<u8>,
-    /// What the keys begin with at the destination instead.
+    /// The prefix that replaces `prefix` in the destination's keys.
     dest_prefix: Vec<u8>,
-    /// In one transaction.
+    /// Maximum number of operations in one destination transaction.
     max_txn_ops: usize,
-    /// Puts and deletions that were carried over.
+    /// Number of puts and deletes sent to the destination so far.
     mirrored_count: u64,
-    /// When that number is told next.
+    /// The time at which `mirrored_count` is printed next.
     next_report: Instant,
 }
 
 impl Mirror {
-    /// Copies what there is now; gives its revision.
+    /// Copies all keys under the prefix from one consistent revision, and returns that revision.
     async fn copy_all(&mut self) -> Result<i64, Failure> {
         let (mut key, range_end) = prefix_range(self.prefix.clone());
         let mut revision = 0;
@@ -160,7 +163,8 @@ impl Mirror {
         }
     }
 
-    /// Carries over what happens after a revision, in as few steps as it took there.
+    /// Replicates every change after `revision`. The events of one source revision form one
+    /// transaction, unless they exceed `max_txn_ops`.
     async fn follow(&mut self, revision: i64) -> Result<(), Failure> {
         let (key, range_end) = prefix_range(self.prefix.clone());
         let source = self.source.with_endpoints(self.source.endpoints().to_vec());

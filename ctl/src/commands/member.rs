@@ -1,4 +1,4 @@
-//! `member add|remove|update|promote|list`.
+//! The `member` commands: `add`, `remove`, `update`, `promote` and `list`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -12,7 +12,7 @@ use crate::failure::{Exit, Failure};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::{MemberChange, Output};
 
-/// `member`.
+/// Arguments of `member`.
 #[derive(Debug, Args)]
 pub(crate) struct Member {
     #[command(subcommand)]
@@ -61,7 +61,6 @@ enum MemberCommand {
 }
 
 impl Member {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self.command {
             MemberCommand::Add {
@@ -72,7 +71,7 @@ impl Member {
             MemberCommand::Remove { args } => remove(context, &args).await,
             MemberCommand::Update { args, peer_urls } => update(context, &args, &peer_urls).await,
             MemberCommand::Promote { args } => promote(context, &args).await,
-            // Further arguments are no mistake to etcdctl.
+            // Like etcdctl, ignore extra arguments.
             MemberCommand::List { consistency, .. } => list(context, &consistency).await,
         }
     }
@@ -160,7 +159,7 @@ fn parse_peer_urls(text: &str) -> Result<Vec<String>, Failure> {
     Ok(text.split(',').map(str::to_owned).collect())
 }
 
-/// etcdctl's library looks at each URL before it asks.
+/// Validates peer URLs before the request is sent, as etcd's Go client does.
 fn check_urls(urls: &[String]) -> Result<(), Failure> {
     let first_error = urls.iter().find_map(|url| check_url(url).err());
     first_error.map_or(Ok(()), |message| Err(Failure::new(Exit::General, message)))

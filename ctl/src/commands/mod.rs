@@ -1,4 +1,5 @@
-//! The commands, one file each: flags, what is asked, and how the answer ends.
+//! The subcommands. Each module declares a command's flags, sends its requests and prints the
+//! result.
 
 mod alarm;
 mod auth;
@@ -37,7 +38,7 @@ use quorate_etcd_cli::go::quote::quote;
 use crate::failure::{Exit, Failure};
 use crate::globals::Context;
 
-/// What to do.
+/// The top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Gets the key or a range of keys
@@ -107,7 +108,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Carries it out; `declared` is the program with all of its commands and flags.
+    /// Runs the command. `definition` returns clap's description of the whole CLI, which
+    /// `completion` and `options` need.
     pub(crate) async fn run(
         self,
         context: &Context,
@@ -145,12 +147,12 @@ impl Command {
     }
 }
 
-/// A name from the command line: protobuf takes no other text than UTF-8.
+/// Converts a command-line argument lossily to UTF-8, which protobuf string fields require.
 fn lossy_string(argument: &OsStr) -> String {
     argument.to_string_lossy().into_owned()
 }
 
-/// `--consistency`.
+/// Parses `--consistency` and returns whether it selects serializable reads.
 fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),

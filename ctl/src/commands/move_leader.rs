@@ -1,4 +1,5 @@
-//! `move-leader`: looks for the leader among the endpoints, and asks it to hand over.
+//! The `move-leader` command: finds the leader among the endpoints and requests a leadership
+//! transfer from it.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -18,7 +19,6 @@ pub(crate) struct MoveLeader {
 }
 
 impl MoveLeader {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let [target] = self.args.as_slice() else {
             return Err(Failure::arguments("move-leader command needs 1 argument"));

@@ -1,4 +1,4 @@
-//! `options`: the flags of every command.
+//! The `options` command, which lists the global flags.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::failure::Failure;
 
-/// `options`.
+/// Arguments of `options`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[arg(hide = true)]

@@ -1,4 +1,4 @@
-//! `put`.
+//! The `put` command, which writes one key.
 
 use std::ffi::OsString;
 use std::io::Read;
@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 
-/// Flags of `put`, here and in transactions.
+/// Arguments of `put`, on the command line or in a `txn` operation.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
     /// <key> [value]; reads the value from stdin if it is omitted. Put -- before a value that
@@ -32,17 +32,16 @@ pub(crate) struct Put {
     ignore_lease: bool,
 }
 
-/// Where a value may come from when it is not an argument.
+/// Whether `put` may read its value from stdin when the value argument is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stdin {
-    /// From stdin.
+    /// Read the value from stdin.
     Value,
-    /// Nowhere: stdin holds the transaction.
+    /// Do not read stdin, because it contains the transaction.
     Unavailable,
 }
 
 impl Put {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let request = self.request(Stdin::Value)?;
         let session = context.open(CallTimeout::FromFlag).await?;
@@ -51,7 +50,7 @@ impl Put {
         session.printer.print(Output::Put(&response))
     }
 
-    /// The request that the arguments mean.
+    /// Validates the arguments and builds the put request.
     pub(crate) fn request(self, stdin: Stdin) -> Result<pb::PutRequest, Failure> {
         const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
         let mut args = self.args.into_iter().map(OsStringExt::into_vec);

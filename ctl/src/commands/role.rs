@@ -1,4 +1,4 @@
-//! `role add`, `delete`, `get`, `list`, `grant-permission`, `revoke-permission`.
+//! The `role` commands: `add`, `delete`, `get`, `list`, `grant-permission` and `revoke-permission`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +13,7 @@ use crate::globals::{CallTimeout, Context, Session};
 use crate::output::Output;
 use crate::range::{NO_END, prefix_end};
 
-/// `role`.
+/// Arguments of `role`.
 #[derive(Debug, Args)]
 pub(crate) struct Role {
     #[command(subcommand)]
@@ -58,7 +58,7 @@ enum RoleCommand {
     },
 }
 
-/// Which keys a permission is for.
+/// Flags that extend a permission from one key to a range.
 #[derive(Clone, Copy, Debug, Args)]
 struct Keys {
     /// Match all keys that have the given key as a prefix
@@ -70,7 +70,6 @@ struct Keys {
 }
 
 impl Role {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self.command {
             RoleCommand::Add { args } => add(context, &args).await,
@@ -95,7 +94,7 @@ pub(super) async fn show(session: &Session, role: String) -> Result<(), Failure>
     session.printer.print(Output::Role(&role, &response))
 }
 
-/// The one role that a command is about.
+/// Returns the role name, which must be the only argument.
 fn one_role(args: &[OsString], command: &str) -> Result<String, Failure> {
     match args {
         [name] => Ok(lossy_string(name)),
@@ -210,7 +209,8 @@ async fn revoke(context: &Context, args: &[OsString], keys: Keys) -> Result<(), 
 }
 
 impl Keys {
-    /// Key and range end of a permission. No key stands for the first one there can be.
+    /// Returns the `(key, range_end)` of a permission. An empty key is replaced by `\0`, the
+    /// smallest valid key.
     fn range(self, key: &[u8], end: &[OsString]) -> Result<(Vec<u8>, Vec<u8>), Failure> {
         if self.prefix && self.from_key && (key.is_empty() || end.is_empty()) {
             let message = "--from-key and --prefix flags are mutually exclusive";

@@ -1,11 +1,12 @@
-//! `snapshot save`: a member's state as one file, with a digest behind it. What is done with such a file is
-//! `quorateutl`'s business, which is run for it.
+//! The `snapshot` commands. `save` streams a member's snapshot to a file, which ends with a SHA-256
+//! digest. `restore` and `status` are delegated to `quorateutl`.
 //!
 //! ```text
-//!   FILE.part (0600) ◄── blobs of the stream, the digest last ──► size looked at, fsync ──► FILE
+//!   snapshot stream ─► FILE.part (mode 0600) ─► size check ─► fsync ─► rename to FILE
 //! ```
 //!
-//! The file has its name when it is whole and on the disk, and never before; what was left of an attempt is removed.
+//! The file gets its final name only when it is complete and durable. A failed attempt removes the
+//! partial file.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -26,17 +27,18 @@ use crate::failure::{Exit, Failure, describe_error, log_fields, log_line};
 use crate::globals::{CallTimeout, Context};
 use crate::output::write;
 
-/// An image ends with a sector, so that this rest says that the digest is there.
+/// A snapshot's database is a multiple of this size, so a remainder of `DIGEST_BYTES` shows that
+/// the trailing digest was received.
 const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
 
-/// The tool for files that no member works on.
+/// The name of the binary that works on snapshot files offline.
 const QUORATEUTL: &str = "quorateutl";
 
-/// How often a long transfer says how far it is.
+/// Interval between progress log lines during a download.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// `snapshot`.
+/// Arguments of `snapshot`.
 #[derive(Debug, Args)]
 pub(crate) struct Snapshot {
     #[command(subcommand)]
@@ -65,7 +67,7 @@ enum SnapshotCommand {
 }
 
 impl Snapshot {
-    /// Fetches, stores and says so; or leaves the work to the tool for files.
+    /// Downloads and saves a snapshot, or runs `quorateutl` for `restore` and `status`.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let args = match &self.command {
             SnapshotCommand::Save { args } => args,
@@ -97,8 +99,9 @@ impl Snapshot {
     }
 }
 
-/// `quorateutl snapshot ...` in this process's place, so that its output, its exit code and signals are this command's.
-/// Returns only if there is no such tool.
+/// Replaces this process with `quorateutl snapshot <command>`, so that output, exit code and
+/// signals need no forwarding. Looks next to this binary, then on `PATH`. Returns only if `exec`
+/// fails.
 fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
     let sibling = std::env::current_exe().map(|binary| binary.with_file_name(QUORATEUTL));
     for tool in sibling.into_iter().chain([PathBuf::from(QUORATEUTL)]) {
@@ -122,7 +125,8 @@ fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
     Failure::new(Exit::General, message)
 }
 
-/// Writes the stream into the file; answers the storage version that came with it.
+/// Streams the snapshot into `part`. Returns the synced file and the storage version that the
+/// server reported.
 async fn fetch(client: &Client, mut part: PartialFile) -> Result<(PartialFile, String), Failure> {
     let start = Instant::now();
     let endpoint = match client.endpoints() {
@@ -167,12 +171,14 @@ async fn fetch(client: &Client, mut part: PartialFile) -> Result<(PartialFile, S
     Ok((part, version))
 }
 
-/// A failure behind the arguments, all of which have one exit code.
+/// Creates a failure with `Exit::Interrupted`, the exit code for errors while downloading or saving
+/// a snapshot.
 fn interrupted(message: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Interrupted, message)
 }
 
-/// The file while it is not whole; it goes when this goes.
+/// The temporary `.part` file of a download in progress. Dropping it deletes the file unless it was
+/// renamed.
 struct PartialFile {
     path: PathBuf,
     file: File,
@@ -212,7 +218,7 @@ impl PartialFile {
         Ok(())
     }
 
-    /// Makes sure that the digest is there, and that all of it is on the disk.
+    /// Checks from the file size that the digest was received, then fsyncs the file.
     fn finish(&mut self) -> Result<(), Failure> {
         if self.bytes % SECTOR_BYTES != DIGEST_BYTES {
             return Err(interrupted(format!(
@@ -232,7 +238,7 @@ impl PartialFile {
                 "could not rename {part} to {name} (rename {part} {name}: {reason})"
             ))
         })?;
-        // The name must survive a power loss as the content does.
+        // Sync the directory so that the rename survives a power loss.
         let absolute = std::path::absolute(path)?;
         let directory = absolute.parent().unwrap_or(&absolute);
         File::open(directory)?.sync_all()?;
@@ -248,12 +254,12 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // It has its name by now, or is not wanted.
+        // After a successful rename the path does not exist, so ignore the error.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// What the system said, as Go says it.
+/// Formats an OS error as Go does: with a lowercase first letter and without the errno.
 fn go_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `top`: the clients that cost each member the most.
+//! The `top` command, which lists the clients that use the most CPU time on each member.
 
 use std::ffi::OsString;
 
@@ -21,14 +21,14 @@ const COLUMNS: &[&str] = &[
     "SENT/S",
 ];
 
-/// `top`.
+/// Arguments of `top`.
 #[derive(Debug, Args)]
 pub(crate) struct Top {
     #[arg(hide = true)]
     args: Vec<OsString>,
 }
 
-/// What a member tells of its clients.
+/// The per-client usage that one member reports in its metrics.
 #[derive(Debug, Serialize)]
 struct MemberClients {
     member: String,
@@ -36,7 +36,8 @@ struct MemberClients {
 }
 
 impl Top {
-    /// Asks all members. Those that do not answer are named, and make the command fail when all others are shown.
+    /// Queries all members concurrently. Unreachable members are reported on stderr and make the
+    /// command fail, after the other members have been printed.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let session = context.open(CallTimeout::FromFlag).await?;
         let members = members(&session.client).await?;
@@ -62,7 +63,9 @@ impl Top {
             }
         }
         let text = match session.printer.format {
-            Format::Json => serde_json::to_string(&reports).expect("it is plain data") + "\n",
+            Format::Json => {
+                serde_json::to_string(&reports).expect("the report is serializable as JSON") + "\n"
+            }
             _ => draw(COLUMNS, &rows(&reports)),
         };
         write(text.as_bytes())?;

@@ -1,4 +1,5 @@
-//! `tree`: keys as folders, as far as one wants to see them.
+//! The `tree` command, which prints keys as a directory tree, with limits on depth and on entries
+//! per directory.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -31,19 +32,19 @@ pub(crate) struct Tree {
     rev: i64,
 }
 
-/// A folder whose entries are being printed.
+/// A directory on the traversal stack, with the entries that remain to be printed.
 struct OpenDirectory {
     prefix: Vec<u8>,
-    /// What stands before its entries.
+    /// The indentation and tree lines printed before each entry.
     indent: String,
     rows: std::vec::IntoIter<Row>,
-    /// Entries that are not shown; none if they were not even read.
+    /// The entries cut off by `--limit`, or `None` if every entry is shown.
     omitted: Option<Omitted>,
 }
 
 struct Row {
     entry: Vec<u8>,
-    /// Keys in the folder; none for a key.
+    /// Number of keys under the entry if it is a directory, or `None` if it is a key.
     count: Option<i64>,
 }
 
@@ -53,7 +54,7 @@ enum Omitted {
 }
 
 impl Tree {
-    /// Prints the tree, folder by folder.
+    /// Prints the tree depth-first.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         if self.args.len() > 1 {
             return Err(Failure::arguments(
@@ -105,13 +106,15 @@ impl Tree {
                 escape_for_terminal(&row.entry, b"\"\"")
             );
             if let Some(count) = row.count {
-                write!(line, " ({count})").expect("a text takes all");
+                write!(line, " ({count})").expect("writing to a String cannot fail");
             }
             line.push('\n');
             crate::output::write(line.as_bytes())?;
             let expands = self.depth <= 0 || (directories.len() as i64) < self.depth;
             if row.count.is_some() && expands {
-                let directory = directories.last().expect("just looked at");
+                let directory = directories
+                    .last()
+                    .expect("the current directory is on the stack");
                 let prefix = [&directory.prefix[..], &row.entry].concat();
                 let indent = format!("{}{child_indent}", directory.indent);
                 let opened = self
@@ -123,7 +126,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Reads as much of a folder as is shown of it.
+    /// Reads up to `--limit` entries of the directory `prefix`, and counts the keys in each
+    /// subdirectory.
     async fn read_directory(
         &self,
         client: &Client,
@@ -149,7 +153,7 @@ impl Tree {
             }
             request.after = entries.last().cloned();
         };
-        // The whole tree is of one moment.
+        // Read the rest of the tree at the same revision, so that it is consistent.
         *revision = request.revision;
         let total = entries.len();
         if limit > 0 {
@@ -180,7 +184,8 @@ impl Tree {
     }
 }
 
-/// Bytes as a terminal may show them: anything that could steer it is escaped, in quotes.
+/// Formats bytes for a terminal, quoting and escaping them if they contain special characters.
+/// Returns the placeholder `empty` for empty input.
 fn escape_for_terminal(bytes: &[u8], empty: &[u8]) -> String {
     let bytes = if bytes.is_empty() { empty } else { bytes };
     let quoted = quote(bytes);

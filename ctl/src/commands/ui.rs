@@ -1,4 +1,4 @@
-//! `ui`: a page about the keys and the cluster, for a browser on this machine.
+//! The `ui` command, which serves the web console for browsing keys and managing the cluster.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -35,7 +35,7 @@ pub(crate) struct Ui {
 }
 
 impl Ui {
-    /// Serves the page until a signal.
+    /// Prints the console's URL and serves it until SIGINT or SIGTERM.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         if self.separator.is_empty() {
             return Err(Failure::arguments("--separator must not be empty"));
@@ -92,7 +92,8 @@ impl Ui {
         Ok(())
     }
 
-    /// What others than this machine can reach must be encrypted.
+    /// Loads the listener's TLS configuration. TLS is required unless `address` is a loopback
+    /// address.
     fn tls(&self, address: IpAddr) -> Result<Option<ServerTls>, Failure> {
         if self.listen_cert.is_empty() && self.listen_key.is_empty() {
             if address.is_loopback() {

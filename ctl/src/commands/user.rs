@@ -1,4 +1,4 @@
-//! `user add`, `delete`, `get`, `list`, `passwd`, `grant-role`, `revoke-role`.
+//! The `user` commands: `add`, `delete`, `get`, `list`, `passwd`, `grant-role` and `revoke-role`.
 
 use std::ffi::OsString;
 
@@ -13,7 +13,7 @@ use crate::globals::{CallTimeout, Context, Session};
 use crate::output::{self, Output};
 use crate::password;
 
-/// `user`.
+/// Arguments of `user`.
 #[derive(Debug, Args)]
 pub(crate) struct User {
     #[command(subcommand)]
@@ -80,7 +80,6 @@ struct Add {
 }
 
 impl User {
-    /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self.command {
             UserCommand::Add(add) => add.run(context).await,
@@ -94,7 +93,7 @@ impl User {
     }
 }
 
-/// The one user that a command is about.
+/// Returns the user name, which must be the only argument.
 fn one_user(args: &[OsString], command: &str) -> Result<String, Failure> {
     match args {
         [name] => Ok(lossy_string(name)),
@@ -124,7 +123,8 @@ impl Add {
         print_confirmation(&session, &message, &response.header)
     }
 
-    /// The password comes from the flag, from the argument after a colon, from a terminal, or from stdin.
+    /// Builds the request. The password is taken from `--new-user-password`, else from a
+    /// `user:password` argument, else from the terminal or stdin.
     fn request(&self, argument: String) -> Result<pb::AuthUserAddRequest, Failure> {
         let (name, password) = if self.no_password {
             (argument, String::new())

@@ -1,4 +1,5 @@
-//! `version`: the etcdctl that this one equals, in the lines that tools read.
+//! The `version` command. It prints the etcdctl version that quoratectl is compatible with, in
+//! etcdctl's format, because tools parse it.
 
 use quorate_proto::ETCD_VERSION;
 

@@ -1,6 +1,8 @@
-//! `watch`: prints events until the server ends the watch, and may run a command for each.
+//! The `watch` command: prints events until the server cancels the watch, and optionally runs a
+//! command for each event.
 //!
-//! With `-i`, lines of stdin add watchers (`watch ...`) or ask for progress (`progress`); all share one stream.
+//! With `-i`, each line of stdin adds a watcher (`watch ...`) or requests a progress notification
+//! (`progress`). All watchers share one gRPC stream.
 
 use std::ffi::OsString;
 use std::io::BufRead;
@@ -50,14 +52,14 @@ pub(crate) struct Watch {
     progress_notify: bool,
 }
 
-/// Key and range end from the environment.
+/// The key and range end from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
 #[derive(Debug)]
 struct Environment {
     key: Vec<u8>,
     range_end: Vec<u8>,
 }
 
-/// What to do with a watcher's events.
+/// A watch request and the command, if any, to run for each of its events.
 #[derive(Debug)]
 struct Watcher {
     exec: Vec<OsString>,
@@ -65,7 +67,6 @@ struct Watcher {
 }
 
 impl Watch {
-    /// Watches.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let environment = Environment::read()?;
         if self.interactive {
@@ -92,7 +93,7 @@ impl Watch {
         }
     }
 
-    /// The key and, if there is one, the range end.
+    /// Returns the key and optional range end, from either the arguments or the environment.
     fn positional(
         &self,
         ends_with_separator: bool,
@@ -129,7 +130,7 @@ impl Watch {
                 return Err("`range_end` and `--prefix` are mutually exclusive");
             }
             (Some(range_end), None) => Some(range_end),
-            // Like etcdctl: with three arguments, only the first counts.
+            // Like etcdctl, use only the key if there are three or more arguments.
             _ => None,
         };
         let (key, range_end) = if self.prefix {
@@ -170,7 +171,8 @@ impl Environment {
     }
 }
 
-/// The next response; a stream that is over for good ends as a canceled watch does.
+/// Returns the next response and the indexes of the watchers that it is for. A permanent stream
+/// error is converted to a canceled response.
 async fn next_response(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchResponse) {
     match watches.next().await {
         Ok((numbers, response)) => {
@@ -225,7 +227,7 @@ fn print(printer: &Printer, response: &pb::WatchResponse) -> Result<(), Failure>
     printer.print(Output::Watch(response))
 }
 
-/// Runs the command once for each event, in order.
+/// Runs the `exec` command once for each event, in order.
 async fn run_for_events(exec: &[OsString], response: &pb::WatchResponse) -> Result<(), Failure> {
     let Some((program, arguments)) = exec.split_first() else {
         return Ok(());
@@ -245,7 +247,8 @@ async fn run_for_events(exec: &[OsString], response: &pb::WatchResponse) -> Resu
     Ok(())
 }
 
-/// How a program that was run did not end well, in Go's words.
+/// Describes why a child process failed, using Go's `os/exec` messages. Returns `None` if it
+/// succeeded.
 pub(super) fn describe_exit(
     program: &OsString,
     exit_status: &std::io::Result<std::process::ExitStatus>,
@@ -284,7 +287,7 @@ fn event_command(
     command
 }
 
-/// Lines from stdin and events from the server, until there are no more lines.
+/// Runs interactive mode: handles commands from stdin and prints events until stdin is closed.
 async fn interactive(context: &Context, environment: &Environment) -> Result<(), Failure> {
     let known = [KEY_VARIABLE, END_VARIABLE];
     let session = context.open_with(CallTimeout::Unlimited, &known).await?;
@@ -333,7 +336,8 @@ async fn interactive(context: &Context, environment: &Environment) -> Result<(),
     }
 }
 
-/// A watcher, or why there is none; some mistakes end the command.
+/// Parses an interactive `watch` line. The outer error ends the command; the inner error rejects
+/// only this line.
 fn parse_line(
     words: Vec<Vec<u8>>,
     environment: &Environment,
@@ -352,7 +356,8 @@ fn parse_line(
     Ok(watch.watcher(args))
 }
 
-/// Complete lines of stdin, read by a thread: stdin may be a terminal, which cannot be polled.
+/// Returns a channel of the newline-terminated lines of stdin. A dedicated thread reads them,
+/// because stdin may be a terminal, which cannot be polled.
 fn stdin_lines() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! Users, roles and permissions. What they come to for one key is worked out by the page.
+//! The console's API for users, roles and permissions. The browser computes the effective
+//! permissions on a key from this data.
 
 use quorate_net::client::Client;
 use quorate_proto::authpb::permission::Type;
@@ -8,11 +9,12 @@ use serde::Serialize;
 use super::octets::Octets;
 use super::response::ApiError;
 
-/// Users, roles and their permissions.
+/// Whether authentication is enabled, and the users and roles with their permissions.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct AuthOverview {
     enabled: bool,
-    /// Only what concerns this user, who may not see the others.
+    /// Whether the lists contain only the caller and its roles, because the caller may not list
+    /// other users.
     partial: bool,
     users: Vec<User>,
     roles: Vec<Role>,
@@ -30,7 +32,8 @@ struct Role {
     permissions: Vec<Permission>,
 }
 
-/// As etcd has it: no end means the key alone, and a zero byte means all keys behind it.
+/// A permission on a key range. As in etcd, an empty `end` means the single key, and `\0` means no
+/// upper bound.
 #[derive(Debug, Serialize)]
 struct Permission {
     read: bool,
@@ -39,7 +42,7 @@ struct Permission {
     end: Octets,
 }
 
-/// Reads all users and roles, or those of the caller if that is all that the caller may see.
+/// Reads all users and roles. If listing users fails, reads only the user `caller` and its roles.
 pub(crate) async fn auth_overview(
     client: &Client,
     caller: Option<&str>,

@@ -1,4 +1,5 @@
-//! The page: written in `page`, compiled to JavaScript there, and built into the binary.
+//! The console's static files, embedded in the binary. The scripts in `page/js` are compiled from
+//! the TypeScript in `page/src`.
 
 use hyper::Response;
 
@@ -10,7 +11,7 @@ macro_rules! scripts {
     };
 }
 
-/// Path, type and content.
+/// A static file's URL path, content type and contents.
 type Asset = (&'static str, &'static str, &'static [u8]);
 
 const STATIC_FILES: &[Asset] = &[
@@ -59,7 +60,7 @@ const SCRIPTS: &[Asset] = scripts! {
     "value.js"
 };
 
-/// What lies at a path.
+/// Returns the response for the static file at `path`, if there is one.
 pub(super) fn find(path: &str) -> Option<Response<Body>> {
     let mut assets = STATIC_FILES.iter().chain(SCRIPTS);
     let (_, content_type, content) = assets.find(|(name, ..)| *name == path)?;
@@ -73,9 +74,9 @@ mod tests {
     #[test]
     fn every_script_is_in_the_binary() {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/page/js");
-        let files = std::fs::read_dir(directory).expect("the scripts' folder");
-        let names = files.map(|file| file.expect("a file").file_name().into_string());
-        let mut names: Vec<String> = names.map(|name| name.expect("UTF-8")).collect();
+        let files = std::fs::read_dir(directory).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string());
+        let mut names: Vec<String> = names.map(|name| name.unwrap()).collect();
         names.sort();
         let built_in = SCRIPTS
             .iter()
@@ -86,9 +87,10 @@ mod tests {
     #[test]
     fn index_html_references_every_script() {
         let (.., html) = STATIC_FILES[0];
-        let html = std::str::from_utf8(html).expect("UTF-8");
+        let html = std::str::from_utf8(html).unwrap();
         for (path, ..) in SCRIPTS {
-            // One that only another script names is loaded later than it could be.
+            // The browser would discover a script missing from the HTML only through an import,
+            // which delays loading.
             assert!(html.contains(&format!("\"{path}\"")), "{path}");
         }
     }

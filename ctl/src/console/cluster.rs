@@ -1,4 +1,4 @@
-//! The members: what they say of themselves, their metrics, and their maintenance.
+//! The console's API for member status, metrics and maintenance operations.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use super::response::{ApiError, Body, stream};
 
-/// A member that does not answer within this time is shown as one that does not.
+/// Time limit for a member's status request, after which the member is shown as unresponsive.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Clients of single members, by their id; known from the last look at the cluster.
+/// A cache of one client per member ID, filled by [`MemberClients::cluster_status`].
 #[derive(Debug, Default)]
 pub(crate) struct MemberClients(Mutex<HashMap<u64, Arc<Client>>>);
 
-/// The cluster at one moment.
+/// The current members and alarms of the cluster.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cluster {
     id: String,
@@ -37,7 +37,7 @@ struct Member {
     is_leader: bool,
     status: Option<Status>,
     pulse: Option<MetricTotals>,
-    /// Why there is no status.
+    /// The reason why `status` is missing; otherwise empty.
     error: String,
 }
 
@@ -47,7 +47,7 @@ struct Status {
     version: String,
     size: i64,
     size_in_use: i64,
-    /// 0 from members that do not tell.
+    /// The storage quota in bytes, or 0 if the member does not report it.
     quota: i64,
     term: u64,
     index: u64,
@@ -62,7 +62,8 @@ struct Alarm {
     kind: &'static str,
 }
 
-/// Sums from a member's metrics; two of them make a rate.
+/// A member's cumulative counters and resident memory. The browser derives rates from two
+/// successive samples.
 #[derive(Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct MetricTotals {
@@ -76,7 +77,7 @@ struct MetricTotals {
 }
 
 impl MemberClients {
-    /// The client of a member.
+    /// Returns the cached client for the member with the hexadecimal ID `id`.
     pub(crate) fn client(&self, id: &str) -> Result<Arc<Client>, ApiError> {
         let number = u64::from_str_radix(id, 16).unwrap_or_default();
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +86,8 @@ impl MemberClients {
         client.ok_or_else(|| ApiError::new(StatusCode::BAD_GATEWAY, message))
     }
 
-    /// Asks all members at once. Those that the user named are asked there, others at their own addresses.
+    /// Queries all members concurrently. A member that serves one of the configured endpoints is
+    /// contacted there; the others at their advertised client URLs.
     pub(crate) async fn cluster_status(&self, client: &Client) -> Result<Cluster, ApiError> {
         let list = client.member_list(true).await?;
         self.identify_endpoints(client).await;
@@ -99,7 +101,7 @@ impl MemberClients {
             action: AlarmAction::Get.into(),
             ..pb::AlarmRequest::default()
         };
-        // A user without the right to ask sees the alarms in the members' own words.
+        // Ignore errors: a user who may not list alarms still sees them in each member's status.
         let alarms = client.alarm(request).await.map(|response| response.alarms);
         let alarms = alarms.unwrap_or_default().into_iter().map(|alarm| Alarm {
             member: format!("{:x}", alarm.member_id),
@@ -112,7 +114,7 @@ impl MemberClients {
         })
     }
 
-    /// Finds out which members are at the endpoints that the user named.
+    /// Finds out which member serves each configured endpoint, and caches a client for it.
     async fn identify_endpoints(&self, client: &Client) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).len();
         if known >= client.endpoints().len() {
@@ -183,7 +185,7 @@ impl From<pb::StatusResponse> for Status {
 }
 
 impl MetricTotals {
-    /// Adds up the lines of a page of metrics that count here.
+    /// Parses Prometheus text and sums each relevant metric across its labels.
     fn parse(metrics: &str) -> Self {
         let mut totals = Self::default();
         for line in metrics.lines() {
@@ -209,21 +211,21 @@ impl MetricTotals {
     }
 }
 
-/// What an operator may do, each to one member or to all.
+/// A maintenance operation on one member or on the whole cluster.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "do", rename_all = "camelCase")]
 pub(crate) enum Maintenance {
-    /// Forgets what was before a revision.
+    /// Discards the key history before `revision`.
     Compact { revision: i64 },
-    /// Gives unused space back.
+    /// Releases the member's unused storage space.
     Defragment { member: String },
-    /// Makes another member the leader.
+    /// Transfers leadership to the member.
     Lead { member: String },
     /// Clears all alarms.
     Disarm,
 }
 
-/// Does it, and waits until it is done.
+/// Performs the maintenance operation and waits for it to complete.
 pub(crate) async fn maintain(
     client: &Client,
     members: &MemberClients,
@@ -263,7 +265,8 @@ pub(crate) async fn maintain(
     Ok(())
 }
 
-/// A member's state as a file: breaks off if the member does, so that no part is taken for the whole.
+/// Streams a member's snapshot as a response body. A stream error aborts the response, so that the
+/// browser cannot mistake a truncated file for a complete one.
 pub(crate) async fn snapshot(client: Arc<Client>) -> Result<Body, ClientError> {
     let mut blobs = client.snapshot().await?;
     let (sender, body) = stream();

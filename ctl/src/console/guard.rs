@@ -1,8 +1,10 @@
-//! Access to the console: with the token, from a page of this console and no other.
+//! Access control for the console: a secret URL token, plus protection against DNS rebinding and
+//! cross-site request forgery (CSRF).
 //!
-//! The token is the first part of every path, so that nothing at all is served without it. `Host` must be an address of
-//! this machine: a foreign name that was made to lead here (DNS rebinding) is refused. `Origin`, which browsers add to
-//! what changes anything, must be the console's own.
+//! - The token is the first segment of every path, so nothing is served without it.
+//! - The `Host` header must be an IP address or an allowed name, which defeats DNS rebinding.
+//! - The `Origin` header, which browsers send with state-changing requests, must be the console's
+//!   own origin if present.
 
 use std::net::IpAddr;
 
@@ -13,29 +15,31 @@ use hyper::{Response, StatusCode};
 
 use super::response::{ApiError, Body};
 
-/// Random bytes of a token.
+/// Number of random bytes in a token.
 const TOKEN_BYTES: usize = 24;
 
-/// Only what the console itself serves is loaded, shown and asked; no other page may put it into a frame.
+/// The Content Security Policy: the app may load from and connect to only the console itself, and
+/// may not be framed.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The rules for requests.
+/// Checks the token, `Host` and `Origin` of each request.
 #[derive(Debug)]
 pub(crate) struct Guard {
     token: String,
     is_tls: bool,
-    /// Only loopback addresses are names of this console.
+    /// Whether the console listens on loopback, in which case `Host` may not be any other IP
+    /// address.
     is_loopback: bool,
-    /// Further names that the user gave.
+    /// Additional allowed host names, from `--listen-name`.
     names: Vec<String>,
 }
 
 impl Guard {
-    /// Draws a token.
+    /// Creates a guard with a new random token.
     pub(crate) fn new(is_tls: bool, is_loopback: bool, names: Vec<String>) -> Self {
         let mut bytes = [0; TOKEN_BYTES];
-        aws_lc_rs::rand::fill(&mut bytes).expect("the system has random bytes");
+        aws_lc_rs::rand::fill(&mut bytes).expect("the random number generator is available");
         Self {
             token: bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
             is_tls,
@@ -44,12 +48,12 @@ impl Guard {
         }
     }
 
-    /// The secret part of the address.
+    /// Returns the secret token that every request path must start with.
     pub(crate) fn token(&self) -> &str {
         &self.token
     }
 
-    /// The path behind the token, if the request may be answered.
+    /// Checks the request's `Host`, `Origin` and token, and returns the path after the token.
     pub(crate) fn authorize<'p>(
         &self,
         path: &'p str,
@@ -85,21 +89,21 @@ impl Guard {
         let name = authority.host();
         let address = name.trim_start_matches('[').trim_end_matches(']');
         match address.parse::<IpAddr>() {
-            // A number cannot be made to lead elsewhere.
+            // An IP literal is not subject to DNS rebinding.
             Ok(address) => address.is_loopback() || !self.is_loopback,
             Err(_) => name == "localhost" || self.names.iter().any(|allowed| allowed == name),
         }
     }
 }
 
-/// Adds what browsers are to hold to.
+/// Adds the security headers that every response carries.
 pub(crate) fn add_security_headers(response: &mut Response<Body>) {
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),
-        // The address has the token.
+        // The URL contains the token, so it must not leak through `Referer`.
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
     ] {
@@ -118,7 +122,7 @@ mod tests {
         path: &str,
         headers: &[(HeaderName, &str)],
     ) -> Result<String, String> {
-        let value = |text: &str| HeaderValue::from_str(text).expect("printable");
+        let value = |text: &str| HeaderValue::from_str(text).unwrap();
         let headers = headers
             .iter()
             .map(|(name, text)| (name.clone(), value(text)));
@@ -131,10 +135,7 @@ mod tests {
         let guard = Guard::new(false, true, Vec::new());
         let host = [(header::HOST, "127.0.0.1:80")];
         let path = format!("/{}/api/about", guard.token());
-        assert_eq!(
-            authorize(&guard, &path, &host).expect("admitted"),
-            "api/about"
-        );
+        assert_eq!(authorize(&guard, &path, &host).unwrap(), "api/about");
         let another = Guard::new(false, true, Vec::new());
         for path in [
             "",
@@ -143,7 +144,7 @@ mod tests {
             "/api/about",
             &format!("/{}/", another.token()),
         ] {
-            let message = authorize(&guard, path, &host).expect_err("refused");
+            let message = authorize(&guard, path, &host).unwrap_err();
             assert!(message.contains("token"), "{path}: {message}");
         }
     }

@@ -1,4 +1,4 @@
-//! Keys as a file, and back: a list of entries, in JSON or YAML.
+//! Exports and imports keys as a JSON or YAML list of entries.
 //!
 //! ```yaml
 //! - key: "/app/name"
@@ -7,7 +7,8 @@
 //!   valueBase64: "iVBORw=="
 //! ```
 //!
-//! What is no UTF-8 is in base64. An import may also be a plain map from keys to values.
+//! Keys and values that are not valid UTF-8 are base64-encoded. An import also accepts a plain map
+//! from keys to values.
 
 use std::sync::Arc;
 
@@ -24,20 +25,21 @@ use super::keys::{Change, ChangeResponse, KeyVersion, apply_changes};
 use super::octets::Octets;
 use super::response::{ApiError, Body, BodySender, StreamClosed, stream};
 
-/// Keys that an export reads at once.
+/// Number of keys per range request during an export.
 const EXPORT_PAGE_KEYS: i64 = 500;
-/// What one transaction takes by etcd's default settings: operations, and bytes with some room for the rest.
+/// Limits on one import transaction, chosen to fit etcd's defaults. The byte limit leaves headroom
+/// for the rest of the request.
 const TXN_OPERATIONS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
 
-/// How a file is written.
+/// The format of an exported file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileFormat {
     Json,
     Yaml,
 }
 
-/// The keys below a prefix as a file, all of one revision.
+/// Streams all keys under `prefix` as a file, reading them at a single revision.
 pub(crate) fn export(
     client: Arc<Client>,
     prefix: Vec<u8>,
@@ -46,7 +48,7 @@ pub(crate) fn export(
 ) -> Body {
     let (sender, body) = stream();
     tokio::spawn(async move {
-        // A page that was closed needs no more.
+        // The export fails only if the response was aborted or the browser disconnected.
         let _ = write_export(&client, &prefix, revision, format, &sender).await;
     });
     body
@@ -96,7 +98,10 @@ async fn write_export(
             };
             return sender.send(text.into()).await;
         }
-        let last = page.kvs.last().expect("a full page has keys");
+        let last = page
+            .kvs
+            .last()
+            .expect("a response with `more` set contains keys");
         request.key = [&last.key[..], &[0]].concat().into();
         sender.send(text.into()).await?;
     }
@@ -123,7 +128,8 @@ fn entry_text(key: &[u8], value: &[u8], format: FileFormat, is_first: bool) -> S
     }
 }
 
-/// A text in quotes that both JSON and YAML read: what cannot be seen is escaped.
+/// Returns `text` as a double-quoted string that is valid in both JSON and YAML, with invisible
+/// characters escaped.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {
@@ -140,14 +146,16 @@ fn quoted(text: &str) -> String {
     quoted + "\""
 }
 
-/// Whether a character shows itself. All others are below U+10000, where one escape is enough.
+/// Returns whether a character can be written unescaped. All other characters are below U+10000, so
+/// one `\uXXXX` escape encodes them.
 fn is_printable(character: char) -> bool {
     !(character.is_control()
         || matches!(character, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
             | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff0}'..='\u{ffff}'))
 }
 
-/// Several lines as YAML's literal block, if nothing is lost by it.
+/// Formats multi-line text as a YAML literal block, or returns `None` if that form would not
+/// preserve it exactly.
 fn literal_block(text: &str) -> Option<String> {
     let (lines, indicator) = match text.strip_suffix('\n') {
         Some(lines) => (lines, "|"),
@@ -171,17 +179,17 @@ fn literal_block(text: &str) -> Option<String> {
     })
 }
 
-/// A file to look at.
+/// A request to preview the import of a file, given by its contents.
 #[derive(Debug, Deserialize)]
 pub(crate) struct PreviewRequest {
     text: String,
 }
 
-/// What an import would write.
+/// The changes that an import would make.
 #[derive(Debug, Serialize)]
 pub(crate) struct Preview {
     changes: Vec<PreviewedChange>,
-    /// In how many transactions.
+    /// Number of transactions that the import needs.
     transactions: usize,
 }
 
@@ -192,7 +200,7 @@ struct PreviewedChange {
     before: Option<KeyVersion>,
 }
 
-/// Compares a file with what is there.
+/// Parses the file and pairs each entry with the key's current value.
 pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Preview, ApiError> {
     let entries = parse(&file.text).map_err(ApiError::bad_request)?;
     let mut changes = Vec::with_capacity(entries.len());
@@ -238,7 +246,8 @@ pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Pr
     })
 }
 
-/// Writes what was previewed; each transaction only if nobody has changed its keys since.
+/// Writes the previewed changes in batches. Each batch is a transaction that fails if one of its
+/// keys has changed since the preview.
 pub(crate) async fn import(
     client: &Client,
     changes: &[Change],
@@ -265,7 +274,8 @@ pub(crate) async fn import(
     Ok(done)
 }
 
-/// How many changes go into each transaction.
+/// Splits changes of the given byte sizes into transactions, and returns the number of changes in
+/// each.
 fn batch_lengths(sizes: impl Iterator<Item = usize>) -> Vec<usize> {
     let mut lengths: Vec<usize> = Vec::new();
     let mut bytes = 0;
@@ -284,14 +294,14 @@ fn batch_lengths(sizes: impl Iterator<Item = usize>) -> Vec<usize> {
     lengths
 }
 
-/// A key and its value in a file; ordered by key.
+/// A key-value pair from an imported file. Entries sort by key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
-/// The entries of a file in order, or what is wrong with it.
+/// Parses a JSON or YAML file into entries sorted by key, or returns an error message for the user.
 fn parse(text: &str) -> Result<Vec<Entry>, String> {
     let value = match serde_json::from_str(text) {
         Ok(value) => value,
@@ -350,7 +360,7 @@ fn entry(entry: &Value) -> Result<Entry, String> {
     })
 }
 
-/// YAML as JSON, as far as texts, lists and maps go.
+/// Converts a YAML node to JSON. Only scalars, lists and maps with string keys are supported.
 fn yaml_to_json(node: &Yaml<'_>) -> Result<Value, String> {
     Ok(match node {
         Yaml::Value(Scalar::String(text)) => Value::String(text.to_string()),
@@ -420,7 +430,7 @@ mod tests {
 
     #[test]
     fn maps_are_accepted_and_invalid_files_are_explained() {
-        let entries = parse("/b: two\n/a: \"1\"\n").expect("a map");
+        let entries = parse("/b: two\n/a: \"1\"\n").unwrap();
         let texts = entries
             .iter()
             .map(|entry| (&entry.key[..], &entry.value[..]));

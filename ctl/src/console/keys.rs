@@ -1,4 +1,5 @@
-//! One key: what it holds, what it held, and changes that overwrite nothing that was not seen.
+//! The console's API for a single key: reads, version history, and compare-and-swap writes that
+//! never overwrite a concurrent change.
 
 use std::time::Duration;
 
@@ -14,16 +15,18 @@ use serde::{Deserialize, Serialize};
 use super::octets::Octets;
 use super::response::ApiError;
 
-/// etcd's words for a revision that is gone.
+/// etcd's error message for a read at a compacted revision.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// Versions in one answer.
+/// Number of versions after which a history response is paginated.
 const VERSIONS_MAX: usize = 50;
-/// So many revisions are searched for a key's earlier lives without being asked: a server reads all of them.
+/// Maximum number of revisions scanned for versions from before a key's deletion, unless the
+/// request sets `deep`. The server must read every revision in the span.
 const SCAN_REVISIONS_MAX: i64 = 20_000;
-/// How often a watch that searches the past is asked how far it is.
+/// Interval between progress requests on a watch that replays history. The responses show when the
+/// replay is complete.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A key as it was from one revision on.
+/// One version of a key, or its deletion.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct KeyVersion {
@@ -32,7 +35,7 @@ pub(crate) struct KeyVersion {
     pub(crate) created: i64,
     pub(crate) modified: i64,
     pub(crate) version: i64,
-    /// In hexadecimal digits; empty if there is none.
+    /// The lease ID in hexadecimal; empty if the key has no lease.
     pub(crate) lease: String,
     pub(crate) deleted: bool,
 }
@@ -51,7 +54,7 @@ impl From<KeyValue> for KeyVersion {
     }
 }
 
-/// A lease as etcdctl names it; nothing for none.
+/// Formats a lease ID as etcdctl does, or returns an empty string for 0 (no lease).
 pub(crate) fn format_lease_id(lease: i64) -> String {
     match lease {
         0 => String::new(),
@@ -59,7 +62,7 @@ pub(crate) fn format_lease_id(lease: i64) -> String {
     }
 }
 
-/// Reads such a name.
+/// Parses a hexadecimal lease ID. An empty string yields 0 (no lease).
 pub(crate) fn parse_lease_id(text: &str) -> Result<i64, ApiError> {
     if text.is_empty() {
         return Ok(0);
@@ -69,21 +72,21 @@ pub(crate) fn parse_lease_id(text: &str) -> Result<i64, ApiError> {
         .map_err(|_| ApiError::bad_request("the lease ID must be hexadecimal"))
 }
 
-/// A key and a moment.
+/// A request to read a key at a revision, where 0 means the latest.
 #[derive(Debug, Deserialize)]
 pub(crate) struct GetRequest {
     key: Octets,
     revision: i64,
 }
 
-/// What a key holds, if it is there.
+/// The store's current revision, and the key's version if the key exists.
 #[derive(Debug, Serialize)]
 pub(crate) struct GetResponse {
     revision: i64,
     version: Option<KeyVersion>,
 }
 
-/// Reads a key.
+/// Reads a key at the requested revision.
 pub(crate) async fn get(client: &Client, request: GetRequest) -> Result<GetResponse, ApiError> {
     let (revision, kv) = read(client, &request.key.0, request.revision).await?;
     Ok(GetResponse {
@@ -107,26 +110,27 @@ async fn read(
     Ok((revision, response.kvs.into_iter().next()))
 }
 
-/// A new value for a key that was seen.
+/// A put or delete that applies only if the key is unchanged since the browser read it.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Change {
     pub(crate) key: Octets,
-    /// None deletes the key.
+    /// The new value, or `None` to delete the key.
     pub(crate) value: Option<Octets>,
-    /// The revision of the last change that was seen; 0 for a key that was not there.
+    /// The key's `mod_revision` when the browser read it, or 0 if the key did not exist.
     pub(crate) seen: i64,
-    /// For a key that was not there; any other one keeps its own.
+    /// The hexadecimal lease ID for a new key. An existing key keeps its current lease.
     #[serde(default)]
     pub(crate) lease: String,
 }
 
-/// When a change was made.
+/// The revision at which a write was committed.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChangeResponse {
     pub(crate) revision: i64,
 }
 
-/// Makes changes in one transaction, unless somebody else has changed one of the keys.
+/// Applies the changes in one transaction, or fails with a conflict if another client has changed
+/// one of the keys.
 pub(crate) async fn apply_changes(
     client: &Client,
     changes: &[Change],
@@ -173,37 +177,39 @@ pub(crate) async fn apply_changes(
     })
 }
 
-/// Which versions of a key are wanted.
+/// A request for a page of a key's version history.
 #[derive(Debug, Deserialize)]
 pub(crate) struct HistoryRequest {
     key: Octets,
-    /// Those before this revision; 0 for all.
+    /// Return only versions older than this revision; 0 starts at the latest version.
     before: i64,
-    /// Searches for earlier lives of the key, however many revisions there are.
+    /// Whether to scan for versions from before the key's deletion even beyond `SCAN_REVISIONS_MAX`
+    /// revisions.
     deep: bool,
 }
 
-/// Versions, the newest first.
+/// A page of a key's versions, newest first.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct History {
     versions: Vec<KeyVersion>,
-    /// There are older ones: ask for those before the last one.
+    /// Whether older versions may exist. To fetch them, set `before` to the last version's
+    /// revision.
     has_more: bool,
-    /// So many revisions before the last version were not searched for earlier lives.
+    /// Number of older revisions that were not scanned because they exceed `SCAN_REVISIONS_MAX`.
     unsearched: i64,
-    /// The oldest revision that can be read.
+    /// The oldest revision that has not been compacted.
     oldest: i64,
 }
 
-/// The versions of a key that are not compacted.
+/// Returns a page of the key's versions that have not been compacted.
 pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<History, ApiError> {
     let key = &request.key.0;
     let mut history = History {
         oldest: oldest_revision(client, key).await?,
         ..History::default()
     };
-    // A version leads to the one before it: the value just before its revision.
+    // Walk backward: reading at `mod_revision - 1` returns the previous version.
     let mut revision = request.before;
     loop {
         if revision != 0 {
@@ -226,7 +232,8 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
             return Ok(history);
         }
     }
-    // The key was not there at this revision. Only the events tell whether it was before.
+    // The key did not exist at this revision. Only a replay of watch events can show whether it
+    // existed earlier and was deleted.
     let span = revision - history.oldest;
     if span > SCAN_REVISIONS_MAX && !request.deep {
         history.unsearched = span;
@@ -242,11 +249,11 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
     Ok(history)
 }
 
-/// The oldest revision that can be read, found by halves.
+/// Finds the oldest revision that has not been compacted, by binary search.
 pub(crate) async fn oldest_revision(client: &Client, key: &[u8]) -> Result<i64, ClientError> {
     let (mut readable, _) = read(client, key, 0).await?;
     let mut compacted = 0;
-    // Mostly nothing is compacted, or nearly everything.
+    // Try revision 1 first: usually either nothing or nearly everything is compacted.
     let mut middle = 1;
     while compacted + 1 < readable {
         match read(client, key, middle).await {
@@ -259,7 +266,7 @@ pub(crate) async fn oldest_revision(client: &Client, key: &[u8]) -> Result<i64, 
     Ok(readable)
 }
 
-/// What happened to a key from one revision to another, both included.
+/// Returns the versions of `key` from revision `first` to `last` inclusive, by replaying a watch.
 async fn replay_events(
     client: &Client,
     key: &[u8],
@@ -305,7 +312,7 @@ async fn replay_events(
     }
 }
 
-/// The version that an event made.
+/// Converts a watch event to the key version that it created.
 pub(crate) fn event_version(event: Event) -> KeyVersion {
     let deleted = event.r#type() == EventType::Delete;
     KeyVersion {

@@ -1,7 +1,8 @@
-//! Leases with their keys, and the queues that locks and elections make of them.
+//! The console's API for leases, their keys, and the wait queues of locks and elections.
 //!
-//! etcd's lock and election recipes put a key `name/lease` for each candidate; the first one holds. So a queue is
-//! known by keys that end with their own lease.
+//! etcd's lock and election recipes create a key `<name>/<lease ID>` for each candidate, and the
+//! oldest key is the holder. A queue is therefore recognized by keys that end with their own lease
+//! ID.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +15,23 @@ use super::keys::{KeyVersion, format_lease_id, parse_lease_id};
 use super::octets::Octets;
 use super::response::ApiError;
 
-/// Leases that are asked about.
+/// Maximum number of leases whose details are fetched.
 const LEASES_MAX: usize = 2000;
-/// Questions that are under way at once.
+/// Maximum number of RPCs in flight.
 const CONCURRENT_REQUESTS: usize = 16;
-/// Keys of a lease that are shown.
+/// Maximum number of keys listed per lease.
 const KEYS_MAX: usize = 100;
 
-/// Which leases are wanted.
+/// A request for one lease or for all leases.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct LeasesRequest {
-    /// One alone; empty means all.
+    /// The hexadecimal ID of the lease to return; empty for all leases.
     id: String,
 }
 
-/// All leases, or the first ones of very many.
+/// Details of up to `LEASES_MAX` leases, the total number of leases, and the lock and election
+/// queues.
 #[derive(Debug, Serialize)]
 pub(crate) struct Leases {
     leases: Vec<Lease>,
@@ -41,22 +43,23 @@ pub(crate) struct Leases {
 #[serde(rename_all = "camelCase")]
 struct Lease {
     id: String,
-    /// Seconds.
+    /// Remaining TTL in seconds.
     left: i64,
     granted: i64,
     key_count: usize,
     keys: Vec<Octets>,
 }
 
-/// The holder of a lock or an office, and the candidates that wait for it.
+/// The holder of a lock or the leader of an election, and the candidates waiting behind it.
 #[derive(Debug, Serialize)]
 struct Queue {
     name: Octets,
-    /// The holder first.
+    /// The candidates' keys in order of creation, so the holder is first.
     places: Vec<KeyVersion>,
 }
 
-/// Asks about every lease, and for the keys that stand in queues.
+/// Fetches the TTL and keys of the requested leases, and groups their lock and election keys into
+/// queues.
 pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Leases, ApiError> {
     let ids: Vec<i64> = if filter.id.is_empty() {
         let all = client.lease_leases().await?.leases;
@@ -70,7 +73,7 @@ pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Le
         .buffered(CONCURRENT_REQUESTS)
         .try_collect()
         .await?;
-    // One that has ended meanwhile has no time left.
+    // A lease that expired after it was listed has a negative TTL.
     responses.retain(|lease| lease.ttl >= 0);
     responses.sort_by_key(|lease| (lease.ttl, lease.id));
 
@@ -128,20 +131,20 @@ impl From<pb::LeaseTimeToLiveResponse> for Lease {
     }
 }
 
-/// The name of the lock or the election in whose queue a key stands.
+/// Returns the lock or election name if `key` has the form `<name>/<lease ID>`.
 fn queue_name(key: &[u8], lease: i64) -> Option<&[u8]> {
     let suffix = format!("/{lease:x}");
     key.strip_suffix(suffix.as_bytes())
         .filter(|name| !name.is_empty())
 }
 
-/// A lease to end.
+/// A request to revoke the lease with this hexadecimal ID.
 #[derive(Debug, Deserialize)]
 pub(crate) struct RevokeRequest {
     id: String,
 }
 
-/// Ends a lease, and with it its keys.
+/// Revokes a lease, which deletes its keys.
 pub(crate) async fn revoke(client: &Client, request: &RevokeRequest) -> Result<(), ApiError> {
     let id = parse_lease_id(&request.id)?;
     client.lease_revoke(pb::LeaseRevokeRequest { id }).await?;

@@ -1,12 +1,12 @@
-//! The console: a page about the keys and the cluster, served by this process to a browser on this machine.
+//! The web console: an HTTP server for a single-page app that browses keys and manages the cluster.
 //!
 //! ```text
-//!   browser ──GET /TOKEN/...──────► assets   the page, built into the binary
-//!           ──POST /TOKEN/api/NAME► answer   a JSON object in, one out, or lines of JSON that go on
-//!                                     └─► net::client ─► the cluster, as the user whom quoratectl was given
+//!   browser ──GET /TOKEN/...───────► assets     static files embedded in the binary
+//!           ──POST /TOKEN/api/NAME─► call_api   JSON request; JSON or streamed NDJSON response
+//!                                      └─► net::client ─► the cluster, as quoratectl's user
 //! ```
 //!
-//! Nothing is kept here but connections: what the page shows, the cluster has said just now.
+//! The server keeps only connections and caches no data, so every response comes from the cluster.
 
 mod access;
 mod assets;
@@ -44,26 +44,26 @@ use import_export::FileFormat;
 use octets::Octets;
 use response::{ApiError, Body, error_response, json, with_content_type};
 
-/// What a page may send at most: an import of many keys.
+/// Maximum size of a request body, large enough for an import of many keys.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// After this long without an answer of the cluster, the page is told so.
+/// Time limit for an API call, after which the browser receives 504 Gateway Timeout.
 const API_TIMEOUT: Duration = Duration::from_secs(15);
-/// A connection to this process that fails to come about is not tried again at once.
+/// Delay after a failed `accept`, so that a persistent error does not cause a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What the page is told of the process that serves it.
+/// The response of the `about` API: the version and settings of this console process.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct About {
     pub(crate) version: &'static str,
     pub(crate) endpoints: Vec<String>,
-    /// Empty if there is none.
+    /// The user that the console authenticates as; empty if there is none.
     pub(crate) user: String,
     pub(crate) is_read_only: bool,
     pub(crate) separator: String,
 }
 
-/// A console for one cluster.
+/// The console's HTTP server for one cluster.
 #[derive(Debug)]
 pub(crate) struct Console {
     client: Arc<Client>,
@@ -72,13 +72,13 @@ pub(crate) struct Console {
     about: About,
 }
 
-/// Where the console listens, and by which rules.
+/// The listener's TLS configuration and the host names that it accepts.
 #[derive(Debug, Default)]
 pub(crate) struct ListenOptions {
     pub(crate) tls: Option<ServerTls>,
-    /// It listens on a loopback address.
+    /// Whether the listener is bound to a loopback address.
     pub(crate) is_loopback: bool,
-    /// Names of this machine, beside its addresses.
+    /// Host names accepted in the `Host` header, in addition to IP addresses and `localhost`.
     pub(crate) names: Vec<String>,
 }
 
@@ -108,7 +108,7 @@ struct CountsRequest {
 }
 
 impl Console {
-    /// A console that serves nothing yet.
+    /// Creates a console with a new random access token. Call [`Console::serve`] to start it.
     pub(crate) fn new(client: Client, about: About, options: &ListenOptions) -> Self {
         let guard = Guard::new(
             options.tls.is_some(),
@@ -123,12 +123,12 @@ impl Console {
         }
     }
 
-    /// The secret part of the address.
+    /// Returns the secret access token, which is the first path segment of every console URL.
     pub(crate) fn token(&self) -> &str {
         self.guard.token()
     }
 
-    /// Serves browsers for ever.
+    /// Accepts and serves connections until the future is dropped.
     pub(crate) async fn serve(self, listener: TcpListener, tls: Option<ServerTls>) {
         let console = Arc::new(self);
         loop {
@@ -141,7 +141,7 @@ impl Console {
                 match tls {
                     None => console.serve_connection(stream).await,
                     Some(tls) => {
-                        // A client that cannot shake hands has been told why.
+                        // After a failed handshake, the client has already received a TLS alert.
                         if let Ok(accepted) = tls.accept(stream, Some(remote.ip())).await {
                             console.serve_connection(accepted.stream).await;
                         }
@@ -166,7 +166,7 @@ impl Console {
         });
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new());
-        // A browser may go at any time.
+        // Ignore connection errors: a browser may disconnect at any time.
         let _ = server.serve_connection(TokioIo::new(io), service).await;
     }
 
@@ -203,7 +203,7 @@ impl Console {
             .await
             .map_err(|error| ApiError::bad_request(error.to_string()))?;
         let body = body.to_bytes();
-        // Maintenance takes as long as it takes.
+        // Maintenance operations, such as defragmentation, can be slow, so they have no timeout.
         if name == "maintain" {
             return self.call_api(name, &body).await;
         }
@@ -214,7 +214,8 @@ impl Console {
         }
     }
 
-    /// Why the cluster does not answer.
+    /// Returns the error for an API call that timed out, with the connection error if the cluster
+    /// is unreachable.
     async fn timeout_error(&self) -> ApiError {
         let message = match self.client.channel().await {
             Err(error) => error.to_string(),
@@ -296,8 +297,8 @@ impl Console {
         })
     }
 
-    /// What the browser stores itself: `snapshot/MEMBER.db`, `export/REVISION/PREFIX.yaml` with the prefix in
-    /// hexadecimal digits.
+    /// Serves a file download: `snapshot/MEMBER.db`, or `export/REVISION/PREFIX.yaml` (or `.json`)
+    /// with a hex-encoded prefix.
     async fn download(&self, path: &str) -> Result<Response<Body>, ApiError> {
         let parts: Vec<&str> = path.split('/').collect();
         let (name, body) = match parts[..] {

@@ -1,10 +1,10 @@
-//! Keys and values in JSON: a text with one character for each byte, U+0000 to U+00FF. Nothing is lost, and what is
-//! ASCII stays readable.
+//! Encodes binary keys and values as JSON strings with one character per byte (Latin-1). The
+//! encoding is lossless and keeps ASCII readable.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Bytes that users stored.
+/// The bytes of a key or value, serialized as a Latin-1 string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Octets(pub(crate) Vec<u8>);
 
@@ -38,10 +38,10 @@ mod tests {
     #[test]
     fn every_byte_survives_json() {
         let all = Octets((0..=255).collect());
-        let text = serde_json::to_string(&all).expect("a text");
-        assert_eq!(serde_json::from_str::<Octets>(&text).expect("bytes"), all);
+        let text = serde_json::to_string(&all).unwrap();
+        assert_eq!(serde_json::from_str::<Octets>(&text).unwrap(), all);
         assert_eq!(
-            serde_json::to_string(&Octets(b"/a".to_vec())).expect("a text"),
+            serde_json::to_string(&Octets(b"/a".to_vec())).unwrap(),
             r#""/a""#
         );
         assert!(serde_json::from_str::<Octets>("\"\u{100}\"").is_err());

@@ -1,4 +1,4 @@
-//! Answers: JSON, lines of JSON while they come, and refusals.
+//! HTTP responses of the console: JSON, streamed newline-delimited JSON (NDJSON), and errors.
 
 use std::convert::Infallible;
 
@@ -12,13 +12,13 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Parts of a stream that may wait for the browser.
+/// Number of chunks that a streamed body buffers before it applies backpressure to the sender.
 const BUFFERED_CHUNKS_MAX: usize = 8;
 
-/// A body that is there or that comes; it breaks off when its source does.
+/// A complete or streamed response body. An error in the stream aborts the response.
 pub(crate) type Body = BoxBody<Bytes, std::io::Error>;
 
-/// Why there is no answer.
+/// A failed request's HTTP status and error message.
 #[derive(Debug)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
@@ -33,12 +33,12 @@ impl ApiError {
         }
     }
 
-    /// The page asked for something that makes no sense.
+    /// Creates a 400 Bad Request error.
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// What was seen is no longer so.
+    /// Creates a 409 Conflict error, for data that changed after the browser read it.
     pub(crate) fn conflict(message: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, message)
     }
@@ -50,19 +50,20 @@ impl From<ClientError> for ApiError {
     }
 }
 
-/// A whole body.
+/// Returns a body that consists of `bytes`.
 pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     let never = |never: Infallible| match never {};
     Full::new(bytes.into()).map_err(never).boxed()
 }
 
-/// An answer that is there.
+/// Returns a response with `value` as its JSON body.
 pub(crate) fn json(value: &impl Serialize) -> Response<Body> {
-    let text = serde_json::to_vec(value).expect("the answers' types have a form in JSON");
+    let text = serde_json::to_vec(value).expect("API responses are serializable as JSON");
     with_content_type("application/json", full_body(text))
 }
 
-/// A refusal, in the form that the page expects.
+/// Converts an error to a response with the body `{"error": message}`, which the browser app
+/// expects.
 pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
     #[derive(Serialize)]
     struct ErrorBody<'r> {
@@ -75,7 +76,7 @@ pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
     response
 }
 
-/// A body with its type.
+/// Returns a response with the given body and `Content-Type`.
 pub(crate) fn with_content_type(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     let content_type = header::HeaderValue::from_static(content_type);
@@ -85,44 +86,45 @@ pub(crate) fn with_content_type(content_type: &'static str, body: Body) -> Respo
     response
 }
 
-/// Where the parts of a stream go.
+/// The sending half of a streamed response body.
 #[derive(Clone, Debug)]
 pub(crate) struct BodySender(mpsc::Sender<Result<Frame<Bytes>, std::io::Error>>);
 
-/// The stream has no reader any more.
+/// The error returned when a streamed response has ended early, usually because the browser
+/// disconnected.
 #[derive(Debug)]
 pub(crate) struct StreamClosed;
 
 impl BodySender {
-    /// Waits until the browser has read enough of what was sent before.
+    /// Sends a chunk, waiting if the buffer is full.
     pub(crate) async fn send(&self, bytes: Bytes) -> Result<(), StreamClosed> {
         let sent = self.0.send(Ok(Frame::data(bytes))).await;
         sent.map_err(|_| StreamClosed)
     }
 
-    /// Sends a value as one line.
+    /// Sends a value as one line of JSON.
     pub(crate) async fn send_line(&self, value: &impl Serialize) -> Result<(), StreamClosed> {
-        let mut line = serde_json::to_vec(value).expect("the lines' types have a form in JSON");
+        let mut line = serde_json::to_vec(value).expect("streamed values are serializable as JSON");
         line.push(b'\n');
         self.send(line.into()).await
     }
 
-    /// Breaks the stream off, so that a part is not taken for the whole.
+    /// Aborts the response, so that the browser cannot mistake a truncated body for a complete one.
     pub(crate) async fn abort(&self, error: impl ToString) {
-        // A reader that has gone needs no reason.
+        // Sending fails only if the browser has already disconnected.
         let _ = self
             .0
             .send(Err(std::io::Error::other(error.to_string())))
             .await;
     }
 
-    /// Ends when the stream has no reader any more.
+    /// Waits until the browser disconnects.
     pub(crate) async fn closed(&self) {
         self.0.closed().await;
     }
 }
 
-/// A body whose parts come from a task.
+/// Creates a streamed body and the sender that a task uses to fill it.
 pub(crate) fn stream() -> (BodySender, Body) {
     let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
     let body = StreamBody::new(ReceiverStream::new(receiver));

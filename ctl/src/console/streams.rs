@@ -1,4 +1,5 @@
-//! What comes while it happens: changes below a prefix, and keys that a search finds. Both are lines of JSON.
+//! The console's streaming APIs, which respond with newline-delimited JSON: a watch on a prefix,
+//! and a key search.
 
 use std::sync::Arc;
 
@@ -11,18 +12,21 @@ use super::keys::{KeyVersion, event_version};
 use super::octets::Octets;
 use super::response::{Body, BodySender, StreamClosed, stream};
 
-/// Keys that a search reads at once. Each time etcd counts all that are left, so that fewer would take longer.
+/// Number of keys per range request during a search. etcd counts all remaining keys on every
+/// request, so smaller pages would be slower.
 const SEARCH_PAGE_KEYS: i64 = 50_000;
-/// Values in the stream of changes are cut to this: the whole one is a click away.
+/// Values in the watch stream are truncated to this length. The browser can fetch the full value on
+/// demand.
 const VALUE_PREVIEW_BYTES: usize = 4096;
 
-/// What to watch.
+/// A request to watch all keys under a prefix.
 #[derive(Debug, Deserialize)]
 pub(crate) struct WatchRequest {
     prefix: Octets,
 }
 
-/// Changes of one revision, or of several; the first line has none, and says from where on.
+/// One line of the watch stream, with the events of one or more revisions. The first line has no
+/// events and gives the revision after which the watch starts.
 #[derive(Debug, Default, Serialize)]
 struct Changes {
     revision: i64,
@@ -31,9 +35,9 @@ struct Changes {
 
 #[derive(Debug, Serialize)]
 struct Change {
-    /// The value may be cut.
+    /// The key's new version. Its value may be truncated.
     now: KeyVersion,
-    /// The value in full.
+    /// Length in bytes of the new value before truncation.
     size: usize,
     before: Option<KeyVersion>,
 }
@@ -43,7 +47,7 @@ struct StreamError {
     error: String,
 }
 
-/// Sends changes until the page is closed.
+/// Streams the changes under a prefix until the browser disconnects or the watch fails.
 pub(crate) fn watch(client: Arc<Client>, request: WatchRequest) -> Body {
     let (sender, body) = stream();
     tokio::spawn(async move {
@@ -51,7 +55,7 @@ pub(crate) fn watch(client: Arc<Client>, request: WatchRequest) -> Body {
             () = sender.closed() => {}
             result = stream_changes(&client, &request.prefix.0, &sender) => {
                 if let Err(error) = result {
-                    // A reader that has gone needs no reason.
+                    // Sending fails only if the browser has already disconnected.
                     let _ = sender.send_line(&StreamError { error }).await;
                 }
             }
@@ -122,11 +126,12 @@ fn truncate_value(mut version: KeyVersion) -> KeyVersion {
     version
 }
 
-/// What to find: keys in a range that contain a text, in capitals or not.
+/// A request to find the keys in a range that contain `text`, ignoring ASCII case.
 #[derive(Debug, Deserialize)]
 pub(crate) struct SearchRequest {
     from: Octets,
-    /// None means all keys that begin with `from`; an empty one means all keys behind it.
+    /// The exclusive end of the range. `None` treats `from` as a prefix, and an empty value means
+    /// no upper bound.
     to: Option<Octets>,
     text: Octets,
     revision: i64,
@@ -136,14 +141,14 @@ pub(crate) struct SearchRequest {
 #[derive(Debug, Default, Serialize)]
 struct SearchProgress {
     keys: Vec<Octets>,
-    /// Keys that were looked at.
+    /// Number of keys scanned so far.
     searched: i64,
-    /// Keys in the range.
+    /// Number of keys in the range.
     total: i64,
     done: bool,
 }
 
-/// Finds keys until there are enough.
+/// Streams matching keys until the limit or the end of the range is reached.
 pub(crate) fn search(client: Arc<Client>, query: SearchRequest) -> Body {
     let (sender, body) = stream();
     tokio::spawn(async move {
@@ -170,7 +175,7 @@ async fn stream_matches(
         key: range_start(&query.from.0).into(),
         range_end: end.into(),
         revision: query.revision,
-        // Without a text to look for, the first ones will do.
+        // An empty search text matches every key, so fetch only as many as the limit.
         limit: if text.is_empty() {
             i64::try_from(query.limit).unwrap_or(SEARCH_PAGE_KEYS)
         } else {
@@ -212,7 +217,7 @@ async fn stream_matches(
     }
 }
 
-/// Whether a key has a text, which is in small letters, somewhere.
+/// Returns whether `key` contains `text`, ignoring ASCII case.
 fn contains(key: &[u8], text: &[u8]) -> bool {
     text.is_empty()
         || key

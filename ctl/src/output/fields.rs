@@ -1,4 +1,4 @@
-//! Lines of `"Name" : value`, strings quoted as Go quotes them.
+//! The `fields` output format: one `"Name" : value` line per field, with strings quoted as in Go.
 
 use std::fmt::{Display, LowerHex, Write};
 
@@ -74,10 +74,10 @@ struct Lines {
 
 impl Lines {
     fn line(&mut self, name: &str, value: impl Display) {
-        writeln!(self.text, "\"{name}\" : {value}").expect("memory takes it");
+        writeln!(self.text, "\"{name}\" : {value}").expect("writing to a String cannot fail");
     }
 
-    /// A member's or cluster's number.
+    /// Writes a member or cluster ID, in hexadecimal if `--hex` is set.
     fn id(&mut self, name: &str, id: impl Display + LowerHex) {
         if self.is_hex {
             self.line(name, format!("{id:x}"));
@@ -146,7 +146,7 @@ impl Lines {
                 Some(Response::ResponseRange(response)) => self.range(response),
                 Some(Response::ResponsePut(response)) => self.put(response),
                 Some(Response::ResponseDeleteRange(response)) => self.delete(response),
-                // Nested transactions cannot be entered here, so that no answer holds one.
+                // The `txn` syntax cannot express nested transactions, so no response contains one.
                 Some(Response::ResponseTxn(_)) | None => self.line("Unknown", "\"\""),
             }
         }
@@ -219,7 +219,7 @@ impl Lines {
     fn role(&mut self, response: &pb::AuthRoleGetResponse) {
         self.header(&response.header);
         for permission in &response.perm {
-            // etcdctl has two spaces here.
+            // etcdctl prints two spaces after this field's colon.
             self.line(
                 "PermType",
                 format!(" {}", permission.perm_type().as_str_name()),

@@ -1,4 +1,4 @@
-//! Answers as JSON, in the shape that they have in Go: struct order, and etcd's names and tags.
+//! The `json` output format, with the same field names and order as etcd's Go structs.
 
 use std::borrow::Cow;
 
@@ -76,7 +76,7 @@ pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Result<Vec<u8>, 
     Ok(format!("{json}\n").into_bytes())
 }
 
-/// A lease answer has the header's fields as its own.
+/// Starts an object with the header's fields at the top level, as lease responses have them in Go.
 fn flat_header(header: Option<&pb::ResponseHeader>) -> Object {
     let header = header.map_or(Cow::Owned(pb::ResponseHeader::default()), Cow::Borrowed);
     Json::object()
@@ -167,7 +167,8 @@ fn event(event: &Event) -> Json {
         .end()
 }
 
-/// The client library's own type in Go, without tags: all fields, capitalised.
+/// Encodes a watch response like the Go client's `WatchResponse`, which has no JSON tags: every
+/// field is present and capitalized.
 fn watch(response: &pb::WatchResponse) -> Json {
     let head = header(response.header.as_ref()).unwrap_or_else(Json::null);
     Json::object()
@@ -183,7 +184,7 @@ fn watch(response: &pb::WatchResponse) -> Json {
         .end()
 }
 
-/// A member after its id.
+/// Adds the member's remaining fields to an object that already holds its ID.
 fn member_tail(object: Object, member: &pb::Member) -> Json {
     let texts = |texts: &[String]| Json::list(texts.iter().map(Json::text));
     object
@@ -207,7 +208,8 @@ fn hex(id: u64) -> Json {
     Json::text(format!("{id:x}"))
 }
 
-/// What every command about members answers. `--hex` changes the ids, and nothing is left out then.
+/// Encodes the response of any `member` command. With `--hex`, IDs are hexadecimal strings, and the
+/// header, IDs and member list are present even if empty.
 fn with_members(
     is_hex: bool,
     head: Option<&pb::ResponseHeader>,

@@ -1,7 +1,7 @@
-//! What answers look like: one renderer for each of etcdctl's formats.
+//! Formats responses, with one renderer for each of etcdctl's output formats.
 //!
-//! A renderer makes bytes from an answer, or refuses a kind of answer that its format does not have. Nothing here asks a
-//! server.
+//! A renderer converts an [`Output`] to bytes, or returns an error if its format does not support
+//! that kind of output. Renderers never contact a server.
 
 mod fields;
 mod json;
@@ -15,166 +15,154 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::{Exit, Failure};
 
-/// etcdctl's formats.
+/// The output formats that `--write-out` can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// For people; the default.
+    /// Human-readable text; the default.
     Simple,
     /// `"Name" : value` lines.
     Fields,
     /// One line of JSON.
     Json,
-    /// For people, in columns.
+    /// A human-readable table.
     Table,
-    /// The response message's bytes.
+    /// The protobuf-encoded response.
     Protobuf,
 }
 
-/// Anything that a command prints in the chosen format.
+/// A command's result, to be printed in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Output<'a> {
-    /// put
+    /// The result of `put`.
     Put(&'a pb::PutResponse),
-    /// get
+    /// The result of `get`.
     Range(&'a pb::RangeResponse),
-    /// del
+    /// The result of `del`.
     Delete(&'a pb::DeleteRangeResponse),
-    /// txn
+    /// The result of `txn`.
     Txn(&'a pb::TxnResponse),
-    /// watch
+    /// One response of `watch`.
     Watch(&'a pb::WatchResponse),
-    /// lease grant
+    /// The result of `lease grant`.
     Grant(&'a pb::LeaseGrantResponse),
-    /// lease revoke, with the lease
+    /// The lease ID and the result of `lease revoke`.
     Revoke(i64, &'a pb::LeaseRevokeResponse),
-    /// lease keep-alive
+    /// One response of `lease keep-alive`.
     KeepAlive(&'a pb::LeaseKeepAliveResponse),
-    /// lease timetolive, and whether keys were asked for
+    /// The result of `lease timetolive`, and whether `--keys` was set.
     TimeToLive(&'a pb::LeaseTimeToLiveResponse, bool),
-    /// lease list
+    /// The result of `lease list`.
     Leases(&'a pb::LeaseLeasesResponse),
-    /// member list
+    /// The result of `member list`.
     Members(&'a pb::MemberListResponse),
-    /// member add, remove, update, promote
+    /// The result of `member add`, `remove`, `update` or `promote`.
     MemberChange(MemberChange<'a>),
-    /// endpoint health
+    /// The results of `endpoint health`.
     Health(&'a [Health]),
-    /// endpoint status
+    /// The results of `endpoint status`.
     Status(&'a [Status]),
-    /// endpoint hashkv
+    /// The results of `endpoint hashkv`.
     HashKv(&'a [HashKv]),
-    /// alarm list and disarm
+    /// The result of `alarm list` or `alarm disarm`.
     Alarms(&'a pb::AlarmResponse),
-    /// auth status
+    /// The result of `auth status`.
     AuthStatus(&'a pb::AuthStatusResponse),
-    /// user get, with the user
+    /// The user name and the result of `user get`.
     User(&'a str, &'a pb::AuthUserGetResponse),
-    /// user list
+    /// The result of `user list`.
     Users(&'a pb::AuthUserListResponse),
-    /// role get, with the role
+    /// The role name and the result of `role get`.
     Role(&'a str, &'a pb::AuthRoleGetResponse),
-    /// role list
+    /// The result of `role list`.
     Roles(&'a pb::AuthRoleListResponse),
-    /// An answer that says no more than that it is done.
+    /// A successful response that contains only a header.
     Confirmation {
-        /// The same for people.
+        /// The confirmation that the simple format prints.
         message: &'a str,
-        /// All that it holds.
+        /// The response header, which the other formats print.
         header: &'a Option<pb::ResponseHeader>,
     },
-    /// downgrade validate, enable, cancel
+    /// The result of `downgrade validate`, `enable` or `cancel`.
     Downgrade {
-        /// Which of them.
+        /// The subcommand's name.
         verb: &'a str,
-        /// The server's answer.
         response: &'a pb::DowngradeResponse,
     },
-    /// move-leader
+    /// The result of `move-leader`.
     MoveLeader {
-        /// The leader before.
+        /// The previous leader's member ID.
         from: u64,
-        /// The leader now.
+        /// The new leader's member ID.
         to: u64,
-        /// The server's answer.
         response: &'a pb::MoveLeaderResponse,
     },
 }
 
-/// What was changed of the members.
+/// The result of a membership change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemberChange<'a> {
-    /// One was added, which is to have this name.
+    /// A member was added.
     Added {
-        /// The name.
+        /// The name given to `member add`.
         name: &'a str,
-        /// The server's answer.
         response: &'a pb::MemberAddResponse,
     },
-    /// One was removed.
+    /// A member was removed.
     Removed {
-        /// Which.
         id: u64,
-        /// The server's answer.
         response: &'a pb::MemberRemoveResponse,
     },
-    /// One has other peer URLs.
+    /// A member's peer URLs were updated.
     Updated {
-        /// Which.
         id: u64,
-        /// The server's answer.
         response: &'a pb::MemberUpdateResponse,
     },
-    /// A learner votes.
+    /// A learner was promoted to a voter.
     Promoted {
-        /// Which.
         id: u64,
-        /// The server's answer.
         response: &'a pb::MemberPromoteResponse,
     },
 }
 
-/// Whether an endpoint serves.
+/// The result of one endpoint's health check.
 #[derive(Clone, Debug)]
 pub(crate) struct Health {
-    /// As given.
+    /// The endpoint's address, as configured.
     pub(crate) endpoint: String,
-    /// How long the answer took; empty if it was not asked.
+    /// The latency of the check, formatted as a Go duration.
     pub(crate) took: String,
-    /// Empty when all is well.
+    /// The error message; empty if the endpoint is healthy.
     pub(crate) error: String,
 }
 
-/// What an endpoint says of itself.
+/// One endpoint's status response.
 #[derive(Clone, Debug)]
 pub(crate) struct Status {
-    /// As given.
+    /// The endpoint's address, as configured.
     pub(crate) endpoint: String,
-    /// Its answer.
     pub(crate) response: pb::StatusResponse,
 }
 
-/// An endpoint's hash.
+/// One endpoint's KV hash.
 #[derive(Clone, Debug)]
 pub(crate) struct HashKv {
-    /// As given.
+    /// The endpoint's address, as configured.
     pub(crate) endpoint: String,
-    /// Its answer.
     pub(crate) response: pb::HashKvResponse,
 }
 
-/// Prints answers in one format.
+/// Prints command results in one output format.
 #[derive(Clone, Debug)]
 pub(crate) struct Printer {
-    /// The format.
     pub(crate) format: Format,
-    /// `--hex`.
+    /// Whether `--hex` is set.
     pub(crate) is_hex: bool,
-    /// `--print-value-only`.
+    /// Whether `--print-value-only` is set.
     pub(crate) values_only: bool,
 }
 
 impl Format {
-    /// The format of that name.
+    /// Parses the value of `--write-out`.
     pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
         match name {
             "simple" => Ok(Self::Simple),
@@ -188,7 +176,7 @@ impl Format {
 }
 
 impl Printer {
-    /// Writes an answer to stdout.
+    /// Renders `output` and writes it to stdout.
     pub(crate) fn print(&self, output: Output<'_>) -> Result<(), Failure> {
         let bytes = match self.format {
             Format::Simple => simple::render(self, &output),
@@ -201,7 +189,7 @@ impl Printer {
     }
 }
 
-/// Writes to stdout at once: the reader of a watch must not wait for a buffer to fill.
+/// Writes to stdout and flushes, so that the consumer of a watch sees each event immediately.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(bytes)?;

@@ -1,4 +1,4 @@
-//! The response messages' own bytes, without a newline.
+//! The `protobuf` output format: the encoded response message, without a trailing newline.
 
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
@@ -7,7 +7,8 @@ use super::{MemberChange, Output};
 use crate::failure::{Exit, Failure};
 
 pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
-    // etcdctl holds most lease answers as Go types around a header, so that the header is all that it can marshal.
+    // etcd's Go client wraps most lease responses in its own types, which embed the header. etcdctl
+    // therefore marshals only the header.
     let header = |header: &Option<pb::ResponseHeader>| {
         header
             .as_ref()
@@ -44,7 +45,7 @@ pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
         Output::Users(response) => response.encode_to_vec(),
         Output::Role(_, response) => response.encode_to_vec(),
         Output::Roles(response) => response.encode_to_vec(),
-        // Any message that holds a header and nothing else has these bytes.
+        // All messages that contain only a header have the same encoding.
         Output::Confirmation { header, .. } => {
             pb::AuthEnableResponse { header: **header }.encode_to_vec()
         }

@@ -1,4 +1,4 @@
-//! The format for people.
+//! The `simple` output format: the default, human-readable text.
 
 use std::fmt::Write;
 
@@ -76,7 +76,8 @@ fn member_change(change: &MemberChange<'_>) -> String {
     }
 }
 
-/// What the new member must be started with.
+/// Formats the result of `member add`, including the environment variables that the new member must
+/// start with.
 fn added(name: &str, response: &pb::MemberAddResponse) -> String {
     let cluster = response.header.unwrap_or_default().cluster_id;
     let member = response.member.clone().unwrap_or_default();
@@ -152,7 +153,7 @@ fn txn(printer: &Printer, response: &pb::TxnResponse) -> Vec<u8> {
             }
             Some(Response::ResponsePut(response)) => out.extend(put(printer, response)),
             Some(Response::ResponseDeleteRange(response)) => out.extend(delete(printer, response)),
-            // Nested transactions cannot be entered here, so that no answer holds one.
+            // The `txn` syntax cannot express nested transactions, so no response contains one.
             Some(Response::ResponseTxn(_)) | None => out.extend(b"unexpected response\n"),
         }
     }
@@ -190,7 +191,7 @@ fn time_to_live(response: &pb::LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
 fn leases(response: &pb::LeaseLeasesResponse) -> String {
     let mut text = format!("found {} leases\n", response.leases.len());
     for lease in &response.leases {
-        writeln!(text, "{:016x}", lease.id).expect("memory takes it");
+        writeln!(text, "{:016x}", lease.id).expect("writing to a String cannot fail");
     }
     text
 }
@@ -199,7 +200,8 @@ fn lines(texts: &[String]) -> String {
     texts.iter().map(|text| format!("{text}\n")).collect()
 }
 
-/// Readable keys, then writable ones; what may be both read and written is in both lists.
+/// Lists a role's readable ranges, then its writable ranges. A read-write permission appears in
+/// both lists.
 fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     let mut out = format!("Role {name}\n").into_bytes();
     for (title, other) in [
@@ -234,7 +236,7 @@ fn rows(rows: &[Vec<String>]) -> String {
     rows.iter().map(|row| row.join(", ") + "\n").collect()
 }
 
-/// Endpoints that are well go to stdout, others to stderr.
+/// Returns the lines for healthy endpoints, and prints the unhealthy ones to stderr.
 fn health(list: &[Health]) -> String {
     let mut text = String::new();
     for health in list {

@@ -1,4 +1,4 @@
-//! Columns between lines, as etcdctl 3.7 draws them; and the rows, which the simple format shares.
+//! The `table` output format, drawn as in etcdctl 3.7. The `simple` format reuses the row builders.
 
 use quorate_etcd_cli::table::{draw, size};
 use quorate_proto::etcdserverpb as pb;
@@ -118,12 +118,13 @@ pub(super) fn hash_kv_rows(list: &[HashKv]) -> Vec<Vec<String>> {
     list.iter().map(row).collect()
 }
 
-/// A size, which the protocol has as a number with a sign.
+/// Formats a byte count, which the protocol represents as a signed integer.
 fn format_size(bytes: i64) -> String {
     size(bytes.cast_unsigned())
 }
 
-/// etcdctl divides by zero when a server reports no size; an empty database has nothing unused.
+/// Returns the percentage of the database that is unused, or 0 if the size is 0. etcdctl divides by
+/// zero in that case.
 fn unused_percent(size: i64, used: i64) -> i64 {
     if size == 0 {
         return 0;

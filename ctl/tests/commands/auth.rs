@@ -1,4 +1,4 @@
-//! `auth`, `user` and `role`.
+//! Tests of the `auth`, `user` and `role` commands.
 
 use expect_test::expect;
 

@@ -1,4 +1,5 @@
-//! `check perf` and `check datascale`: words and exit codes are etcdctl 3.7.1's, but for the quotes around a command.
+//! Tests of `check` and `top`. The messages and exit codes of `check perf` and `check datascale`
+//! match etcdctl 3.7.1, except for the quotes around a suggested command.
 
 use std::process::Command;
 
@@ -8,14 +9,15 @@ use super::{check, run_at, server, spawn_ctl, wait_for_transcript};
 
 const PUT: &str = "PutRequest";
 
-/// Starts a check, presses Ctrl-C once a key has been put, and gives the output and what was asked but for puts.
+/// Starts a check and sends it SIGINT after its first put. Returns the transcript and all recorded
+/// requests except puts.
 fn run_and_interrupt(arguments: &[&str]) -> (String, Vec<String>) {
     let (address, requests) = server::start();
     let child = spawn_ctl(&address.to_string(), arguments, &[]);
     requests.wait_for(PUT);
     let interrupt = format!("kill -INT {}", child.id());
     let sent = Command::new("sh").args(["-c", &interrupt]).status();
-    assert!(sent.expect("a shell").success());
+    assert!(sent.unwrap().success());
     let text = wait_for_transcript(child).replace(&address.to_string(), "ADDRESS");
     let mut requests = requests.all();
     requests.retain(|request| !request.starts_with(PUT));
@@ -25,7 +27,7 @@ fn run_and_interrupt(arguments: &[&str]) -> (String, Vec<String>) {
 #[test]
 fn interrupted_perf_check_cleans_up_and_reports() {
     let (text, requests) = run_and_interrupt(&["check", "perf", "--auto-compact", "--auto-defrag"]);
-    let (cleanup, verdict) = text.split_at(text.find("Throughput").expect("a verdict"));
+    let (cleanup, verdict) = text.split_at(text.find("Throughput").unwrap());
     assert!(
         cleanup.starts_with(
             "Compacting with revision 7\nCompacted with revision 7\n\
@@ -52,7 +54,7 @@ fn interrupted_datascale_check_deletes_its_keys() {
         exit 1
     "#]]
     .assert_eq(&text);
-    let last = requests.last().expect("there were calls");
+    let last = requests.last().unwrap();
     assert!(last.starts_with(r#"DeleteRangeRequest { key: b"x", range_end: b"y""#));
 }
 

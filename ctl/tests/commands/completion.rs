@@ -1,4 +1,4 @@
-//! `completion`, tried in a shell, and `options`.
+//! Tests of `completion` (run in a real bash), `options`, and closed output pipes.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use expect_test::expect;
 
 use super::{check, run_at};
 
-/// What bash offers for the last word.
+/// Returns the completions that bash offers for the last word of `command_line`.
 fn bash_completions(command_line: &str) -> String {
     let script = r#"
         source <("$QUORATECTL" completion bash)
@@ -19,8 +19,8 @@ fn bash_completions(command_line: &str) -> String {
         .args(command_line.split(' '))
         .env("QUORATECTL", env!("CARGO_BIN_EXE_quoratectl"))
         .output()
-        .expect("bash");
-    String::from_utf8(output.stdout).expect("UTF-8")
+        .unwrap();
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
@@ -65,26 +65,26 @@ fn scripts_exist_for_all_etcdctl_shells() {
 
 #[test]
 fn closed_stdout_exits_silently_with_141() {
-    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let output = Command::new(env!("CARGO_BIN_EXE_quoratectl"))
         .args(["completion", "bash"])
         .stdout(writer)
         .output()
-        .expect("the binary is built");
+        .unwrap();
     assert_eq!(output.status.code(), Some(141));
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
 }
 
 #[test]
 fn closed_stderr_preserves_the_exit_code() {
-    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let status = Command::new(env!("CARGO_BIN_EXE_quoratectl"))
         .arg("get")
         .stderr(writer)
         .status()
-        .expect("the binary is built");
+        .unwrap();
     assert_eq!(status.code(), Some(128));
 }
 

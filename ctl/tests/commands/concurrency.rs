@@ -1,4 +1,4 @@
-//! `lock`, `elect` and `make-mirror`: words and exit codes are etcdctl 3.7.1's.
+//! Tests of `lock`, `elect` and `make-mirror`. Messages and exit codes match etcdctl 3.7.1.
 
 use expect_test::expect;
 

@@ -1,10 +1,12 @@
-//! The binary against a server with canned answers. Expected outputs are etcdctl 3.7.1's: captured literally where the
-//! canned answer is the captured one; elsewhere (some leases, watch) the form is captured and the values are the canned
-//! ones. Where words are our own, the test says so.
+//! Golden tests that run the binary against a mock server with canned responses.
+//!
+//! The expected outputs were captured from etcdctl 3.7.1. Where a canned response differs from the
+//! captured one (some lease and watch tests), the format is etcdctl's and the values are the
+//! mock's. A comment marks any output that is specific to quoratectl.
 
 mod auth;
 #[path = "../../../server/tests/members/authority.rs"]
-#[expect(dead_code, reason = "the server's tests want more of it")]
+#[expect(dead_code, reason = "the server's tests use more of this module")]
 mod authority;
 mod check;
 mod completion;
@@ -23,18 +25,19 @@ use std::process::{Child, Command, Stdio};
 
 use expect_test::{Expect, expect};
 
-/// Runs a command line with stdin and variables; gives output, errors and exit code as one text.
+/// Runs quoratectl against a new mock server, with the given stdin and environment variables.
+/// Returns the transcript and the requests that the server recorded.
 fn run_with(arguments: &[&str], input: &[u8], variables: &[(&str, &str)]) -> (String, Vec<String>) {
     let (address, requests) = server::start();
     let text = run_at(&address.to_string(), arguments, input, variables);
     (text, requests.all())
 }
 
-/// The same with a server of the test's own.
+/// Runs quoratectl against `endpoint` and returns a transcript of its stdout, stderr and exit code.
 fn run_at(endpoint: &str, arguments: &[&str], input: &[u8], variables: &[(&str, &str)]) -> String {
     let mut child = spawn_ctl(endpoint, arguments, variables);
-    // A command that reads nothing may be gone already.
-    let _ = child.stdin.take().expect("piped").write_all(input);
+    // Ignore a broken pipe: a command that does not read stdin may already have exited.
+    let _ = child.stdin.take().unwrap().write_all(input);
     wait_for_transcript(child)
 }
 
@@ -53,22 +56,23 @@ fn spawn_ctl(endpoint: &str, arguments: &[&str], variables: &[(&str, &str)]) -> 
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the binary is built")
+        .unwrap()
 }
 
-/// Waits for the end, and gives output, errors and exit code as one text.
+/// Waits for the child to exit and returns a transcript: stdout, then stderr lines prefixed with
+/// `2> `, then the exit code.
 fn wait_for_transcript(child: Child) -> String {
-    let output = child.wait_with_output().expect("it ends");
-    let mut text = String::from_utf8(output.stdout).expect("UTF-8");
-    for line in String::from_utf8(output.stderr).expect("UTF-8").lines() {
-        // Times differ from run to run.
+    let output = child.wait_with_output().unwrap();
+    let mut text = String::from_utf8(output.stdout).unwrap();
+    for line in String::from_utf8(output.stderr).unwrap().lines() {
+        // Mask log timestamps, which differ between runs.
         let line = match line.split_once("\"ts\":\"") {
             Some((head, tail)) => format!("{head}\"ts\":\"T{}", &tail[27..]),
             None => line.to_string(),
         };
         text += &format!("2> {line}\n");
     }
-    text += &format!("exit {}\n", output.status.code().expect("no signal"));
+    text += &format!("exit {}\n", output.status.code().unwrap());
     text
 }
 
@@ -324,7 +328,7 @@ fn environment_variables_set_flags_and_conflict_with_explicit_ones() {
         exit 0
     "#]]
     .assert_eq(&run(&["get", "zz"], "ETCDCTL_DIAL_TIMEOUT", "foo"));
-    // The line is ours; etcdctl's has caller and stack trace, too.
+    // This log line is specific to quoratectl; etcdctl's also has the caller and a stack trace.
     expect![[r#"
         2> {"level":"fatal","ts":"T","msg":"conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))","environment-variable":"ETCDCTL_WRITE_OUT"}
         exit 1
@@ -377,8 +381,8 @@ fn txn_accepts_the_keyword_form() {
     let (text, requests) = run_with(&["txn"], keyword_form.as_bytes(), &[]);
     assert_eq!((text, requests), run_with(&["txn"], blocks, &[]));
     let help = run_at("127.0.0.1:1", &["txn", "--help"], b"", &[]);
-    let help = help.split_once("  if\n").expect("an example").1;
-    let example = format!("if\n{}", help.split_once("exit").expect("the end").0);
+    let help = help.split_once("  if\n").unwrap().1;
+    let example = format!("if\n{}", help.split_once("exit").unwrap().0);
     let (text, _) = run_with(&["txn"], example.as_bytes(), &[]);
     assert!(text.starts_with("FAILURE\n"), "{text}");
     let (_, requests) = run_with(&["txn"], b"if\nthen\nget a\nend\n", &[]);

@@ -1,4 +1,5 @@
-//! `member` and `endpoint`: outputs are etcdctl 3.7.4's for the same answers.
+//! Tests of `member` and `endpoint`. The expected outputs are etcdctl 3.7.4's for the same
+//! responses.
 
 use expect_test::expect;
 

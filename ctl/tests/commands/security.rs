@@ -1,4 +1,5 @@
-//! TLS of the command line. Words and exit codes are etcdctl 3.7.1's, but for the log lines on stderr.
+//! Tests of the TLS flags. Messages and exit codes match etcdctl 3.7.1, except for the log lines on
+//! stderr.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,7 @@ use super::{run_at, server};
 
 const LOCAL_NAMES: &[&str] = &["localhost", "127.0.0.1"];
 
-/// A server with canned answers behind TLS, which may demand certificates of clients.
+/// Starts a mock server behind a TLS proxy, which requires client certificates if `is_mutual`.
 pub(crate) fn serve(test_ca: &Authority, is_mutual: bool) -> SocketAddr {
     let (inner, _) = server::start();
     let mut info = TlsInfo {
@@ -21,19 +22,19 @@ pub(crate) fn serve(test_ca: &Authority, is_mutual: bool) -> SocketAddr {
     if is_mutual {
         info.trusted_ca_file = test_ca.certificate();
     }
-    let tls = ServerTls::new(&info).expect("the files are there");
+    let tls = ServerTls::new(&info).unwrap();
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        runtime.expect("a runtime").block_on(async move {
+        runtime.unwrap().block_on(async move {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
-            let listener = listener.expect("a port");
-            let address = listener.local_addr().expect("bound");
-            sender.send(address).expect("the test waits");
+            let listener = listener.unwrap();
+            let address = listener.local_addr().unwrap();
+            sender.send(address).unwrap();
             loop {
-                let (stream, _) = listener.accept().await.expect("it is bound");
+                let (stream, _) = listener.accept().await.unwrap();
                 let tls = tls.clone();
                 tokio::spawn(async move {
                     let mut accepted = tls.accept(stream, None).await?;
@@ -43,7 +44,7 @@ pub(crate) fn serve(test_ca: &Authority, is_mutual: bool) -> SocketAddr {
             }
         });
     });
-    receiver.recv().expect("the server starts")
+    receiver.recv().unwrap()
 }
 
 fn new_ca() -> Authority {
@@ -92,7 +93,7 @@ fn mutual_tls_succeeds() {
     assert_eq!(call(&address.to_string(), &[], &variables), done);
     let unverified = ["--insecure-skip-tls-verify", "--cert", &cert, "--key", &key];
     assert_eq!(call(&address.to_string(), &unverified, &[]), done);
-    // The scheme is stronger than the files.
+    // An `http://` scheme takes precedence over the TLS flags.
     let (plain, _) = server::start();
     assert_eq!(call(&format!("http://{plain}"), &tls_flags, &[]), done);
 }
@@ -140,7 +141,7 @@ fn missing_client_certificate_error_is_reported() {
         );
         text.contains("remote error: tls: certificate required")
     };
-    // On a busy machine the time may be over before the server has said anything.
+    // Retry: on a busy machine, the command can time out before the server's TLS alert arrives.
     assert!((0..100).any(|_| reports_alert()));
 }
 

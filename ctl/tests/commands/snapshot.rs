@@ -1,4 +1,4 @@
-//! `snapshot restore` and `snapshot status`, which are left to the tool for files.
+//! Tests that `snapshot restore` and `snapshot status` delegate to `quorateutl`.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -6,23 +6,25 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// A folder with the binary and nothing else in it.
+/// Returns a temporary directory that contains only the quoratectl binary.
 fn installed() -> TempDir {
-    // A link, since what was just written may still be open in a process that another test starts, and cannot be run then.
-    let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    // Use a hard link. A process forked by another test could inherit the open file of a copy, and
+    // executing the copy would then fail with ETXTBSY.
+    let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let binary = directory.path().join("quoratectl");
-    std::fs::hard_link(env!("CARGO_BIN_EXE_quoratectl"), binary).expect("one file system");
+    std::fs::hard_link(env!("CARGO_BIN_EXE_quoratectl"), binary).unwrap();
     directory
 }
 
-/// Output, errors and exit code.
+/// Runs the quoratectl in `directory` with `path` as its `PATH`. Returns stdout, stderr and the
+/// exit code.
 fn run(directory: &Path, path: &Path, arguments: &str) -> (String, String, Option<i32>) {
     let output = Command::new(directory.join("quoratectl"))
         .args(arguments.split(' '))
         .env("PATH", path)
         .output()
-        .expect("the binary is built");
-    let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
+        .unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
     (
         text(output.stdout),
         text(output.stderr),
@@ -34,11 +36,11 @@ fn run(directory: &Path, path: &Path, arguments: &str) -> (String, String, Optio
 fn quorateutl_is_found_next_to_the_binary_or_on_the_path() {
     let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/quorateutl");
     let (with_tool, without_tool) = (installed(), installed());
-    symlink(&tool, with_tool.path().join("quorateutl")).expect("a link");
+    symlink(&tool, with_tool.path().join("quorateutl")).unwrap();
     let empty_path = Path::new("");
     for (directory, path) in [
         (with_tool.path(), empty_path),
-        (without_tool.path(), tool.parent().expect("a folder")),
+        (without_tool.path(), tool.parent().unwrap()),
     ] {
         for (arguments, passed) in [
             (

@@ -1,4 +1,4 @@
-//! Endpoints that DNS lists. Words are etcdctl 3.7.1's.
+//! Tests of endpoint discovery through DNS SRV records. Messages match etcdctl 3.7.1.
 
 use std::net::Ipv4Addr;
 
@@ -48,7 +48,8 @@ fn dns_lists_the_endpoints() {
         success
     );
 
-    // What is not secure can be refused; the flag counts then, at which there is nobody.
+    // `--insecure-discovery=false` discards plaintext endpoints. The client then falls back to
+    // `--endpoints`, where nothing is listening.
     let rejected =
         run("--discovery-srv plain.test --insecure-discovery=false --dial-timeout 100ms put a b");
     let message = format!(
@@ -58,7 +59,7 @@ fn dns_lists_the_endpoints() {
     assert!(rejected.starts_with(&message), "{rejected}");
     assert!(rejected.ends_with("exit 1\n"), "{rejected}");
 
-    // The certificate must be the domain's, not that of the host.
+    // With secure discovery, the certificate must match the SRV domain rather than the target host.
     let ca = test_ca.certificate();
     let verified =
         format!("--discovery-srv secure.test --insecure-discovery=false --cacert {ca} put a b");

@@ -1,4 +1,4 @@
-//! `watch`: what it prints, what it runs, and what it refuses.
+//! Tests of `watch`: its output, the command that it runs per event, and argument errors.
 
 use expect_test::expect;
 

@@ -1,4 +1,4 @@
-//! What a place holds, made of its listing: clusters, their timelines, images and segments.
+//! Parses the listing of a backup target into clusters, timelines, snapshots and log segments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,35 +6,36 @@ use std::time::Duration;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
 
-/// All backups at a place.
+/// All backups in a backup target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// By id.
+    /// The clusters that have backups, sorted by cluster ID.
     pub clusters: Vec<Cluster>,
 }
 
 /// The backups of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// The cluster.
+    /// The cluster ID.
     pub id: u64,
-    /// Oldest first.
+    /// The cluster's timelines, sorted by name, which starts with the creation time.
     pub timelines: Vec<Timeline>,
 }
 
-/// One log, as far as it is backed up.
+/// The backup of one Raft log: full snapshots and the log segments that follow them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timeline {
-    /// Where its objects lie, from the place on.
+    /// The timeline's directory, relative to the root of the backup target.
     pub path: String,
-    /// By index.
+    /// The full snapshots, sorted by Raft index.
     pub images: Vec<Object>,
-    /// By their first entry. They may overlap.
+    /// The log segments, sorted by first Raft index. Their index ranges may overlap.
     pub segments: Vec<Object>,
 }
 
 impl Catalog {
-    /// Sorts a listing of paths and lengths. What is not ours is passed over.
+    /// Builds a catalog from `(path, size in bytes)` pairs, ignoring paths that are not snapshots
+    /// or segments.
     pub fn new(listing: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut clusters: BTreeMap<u64, BTreeMap<String, Timeline>> = BTreeMap::new();
         for (path, bytes) in listing {
@@ -80,33 +81,35 @@ impl Catalog {
         }
     }
 
-    /// One cluster's part.
+    /// Returns the backups of the cluster with this ID, if there are any.
     pub fn cluster(&self, id: u64) -> Option<&Cluster> {
         self.clusters.iter().find(|cluster| cluster.id == id)
     }
 }
 
-/// The path of a cluster's backups, from the place on.
+/// Returns the directory of a cluster's backups, relative to the root of the backup target.
 pub(crate) fn cluster_path(cluster: u64) -> String {
     format!("{cluster:016x}")
 }
 
 impl Cluster {
-    /// What can be removed and still every moment since `passed` before `now` can be gone back to, in the order in which it
-    /// should go.
+    /// Returns the objects that are not needed to restore any time within `retention` before `now`,
+    /// in the order in which to delete them.
     ///
-    /// This is safe only if all timelines come from one Raft log, which the caller must know.
+    /// Deleting them is safe only if all timelines come from the same Raft log. The caller must
+    /// ensure that.
     pub fn expired_objects(&self, now: Moment, retention: Duration) -> Vec<&Object> {
         let timelines: Vec<_> = self.timelines.iter().collect();
         expired(&timelines, now, retention, Duration::MAX)
     }
 }
 
-/// The objects of one lineage that precede the newest image older than `retention`.
+/// Returns the objects that precede the newest snapshot older than `retention`. All `timelines`
+/// must come from the same Raft log, oldest first.
 ///
-/// The time between two images counts for at most `interval`, so a clock that jumps forward cannot
-/// expire the whole history at once. Images come before their segments, so an interrupted deletion
-/// leaves no image with a gap behind it.
+/// The time between two snapshots counts as at most `interval`, so a clock that jumps forward
+/// cannot expire the whole history at once. Snapshots are listed before their segments, so an
+/// interrupted deletion never leaves a snapshot that is followed by a gap.
 pub(crate) fn expired<'a>(
     timelines: &[&'a Timeline],
     now: Moment,
@@ -142,7 +145,8 @@ pub(crate) fn expired<'a>(
 }
 
 impl Timeline {
-    /// A new one's path. Its name begins with the time, so that the newest sorts last.
+    /// Returns the path for a new timeline. The name starts with the time, so the newest timeline
+    /// sorts last.
     pub fn new_path(cluster: u64, member: u64, now: Moment) -> String {
         let cluster = cluster_path(cluster);
         format!("{cluster}/{}-{member:x}", now.to_name())
@@ -156,27 +160,28 @@ impl Timeline {
         }
     }
 
-    /// The time in a timeline's path.
+    /// Parses the creation time from a timeline's path.
     pub(crate) fn start_time(path: &str) -> Option<Moment> {
         let (_, name) = path.rsplit_once('/')?;
         Moment::from_name(name.split_once('-')?.0)
     }
 
-    /// The first entry after `index` that is missing, given that the log had reached `end`.
+    /// Returns the first Raft index after `index` that no segment contains, given that the log is
+    /// known to have reached `end`.
     pub(crate) fn missing_after(&self, index: u64, end: u64) -> Option<u64> {
         let (segments, missing) = self.segments_after(index);
         let reached = segments.last().map_or(index, |segment| segment.last());
         missing.or((reached < end).then_some(reached + 1))
     }
 
-    /// The segments that follow the entry `index` one after another, and the first entry that is missing then although
-    /// later ones are there.
+    /// Returns the contiguous segments that follow Raft index `index`. If they end at a gap with
+    /// further segments beyond it, also returns the first missing index.
     pub fn segments_after(&self, index: u64) -> (Vec<&Object>, Option<u64>) {
         let mut next = index + 1;
         let mut following = Vec::new();
         for segment in &self.segments {
             let Kind::Segment { first, last } = segment.kind else {
-                unreachable!("images lie beside them");
+                unreachable!("`segments` contains only segments");
             };
             if last < next {
                 continue;
@@ -190,14 +195,14 @@ impl Timeline {
         (following, None)
     }
 
-    /// The object that leads furthest.
+    /// Returns the snapshot or segment with the highest last Raft index.
     pub fn newest(&self) -> Option<&Object> {
         // A segment that starts earlier may end later, if two leaders uploaded the same entries.
         let objects = self.images.iter().chain(&self.segments);
         objects.max_by_key(|object| (object.last(), object.time))
     }
 
-    /// All that lies in it.
+    /// Returns the total size of the timeline's snapshots and segments, in bytes.
     pub fn bytes(&self) -> u64 {
         let objects = self.images.iter().chain(&self.segments);
         objects.map(|object| object.bytes).sum()
@@ -211,14 +216,15 @@ pub(crate) mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    /// Images as (hour, index), segments as (hour, first, last).
+    /// A test timeline: its name, its snapshots as `(hour, index)`, and its segments as
+    /// `(hour, first, last)`.
     pub(crate) struct TimelineSpec<'a>(
         pub(crate) &'a str,
         pub(crate) &'a [(i64, u64)],
         pub(crate) &'a [(i64, u64, u64)],
     );
 
-    /// A catalog of cluster 7, with revisions equal to indexes.
+    /// Builds a catalog for cluster 7 in which every revision equals its Raft index.
     pub(crate) fn catalog(timelines: &[TimelineSpec<'_>]) -> Catalog {
         let mut listing = vec![("7/readme.txt".to_owned(), 1)];
         for TimelineSpec(name, snapshots, segments) in timelines {
@@ -275,11 +281,11 @@ pub(crate) mod tests {
         assert_eq!(
             expired_at(10, 9),
             [],
-            "the first image is what hour 1 needs"
+            "restoring hour 1 needs the first snapshot"
         );
-        // Hour 3 is an image of the second timeline: the first one has done its work.
+        // The second timeline has a snapshot at hour 3, so the first timeline is not needed.
         assert_eq!(expired_at(10, 7), [(100, 10), (10, 15)]);
-        // Hour 7 needs the image of hour 6 and the entries behind it.
+        // Restoring hour 7 needs the snapshot from hour 6 and the entries after it.
         assert_eq!(
             expired_at(10, 3),
             [(100, 20), (10, 30), (100, 10), (10, 15)]

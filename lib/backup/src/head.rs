@@ -1,11 +1,12 @@
-//! Heads: the small records through which writers coordinate and readers order timelines.
+//! Heads: per-leader progress records, which fence concurrent backup writers and let readers order
+//! timelines.
 //!
 //! ```text
-//!   <cluster>/heads/<timeline>.<term>-<writer>      protobuf message | SHA-256 of it
+//!   <cluster>/heads/<timeline>.<term>-<writer>      protobuf message | SHA-256 of the message
 //! ```
 //!
-//! A head is the only kind of object that is overwritten, and only by the writer that it names.
-//! A delayed write of a deposed leader therefore never replaces the head of its successor.
+//! A head is the only kind of object that is overwritten, and only by the writer named in its path.
+//! A delayed write from a deposed leader therefore never replaces the head of its successor.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -17,7 +18,7 @@ use crate::segment::{Damaged, checked_content};
 /// The directory of a cluster's heads, next to its timelines.
 pub(crate) const DIRECTORY: &str = "heads";
 
-/// The state of one timeline, as one leader published it.
+/// One leader's progress record for one timeline, as stored in the backup target.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Head {
     /// The timeline's path.
@@ -26,45 +27,51 @@ pub(crate) struct Head {
     /// The Raft term in which the writer leads.
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// A random id of the writer's process. Clones share member ids and terms.
+    /// The random ID of the writing process. The member ID and term are not unique, because a clone
+    /// of the cluster has the same ones.
     #[prost(uint64, tag = "3")]
     pub(crate) writer: u64,
-    /// The path of the first timeline that is known to come from the same Raft log.
+    /// The lineage ID: the path of the first timeline known to come from the same Raft log.
     #[prost(string, tag = "4")]
     pub(crate) lineage: String,
-    /// When the lineage started, by the logical clock.
+    /// The start time of the lineage, in milliseconds on the hybrid logical clock.
     #[prost(int64, tag = "5")]
     pub(crate) lineage_start: i64,
-    /// When a quorum last confirmed the writer's leadership, by the logical clock.
+    /// The last time that a quorum confirmed the writer's leadership, in milliseconds on the hybrid
+    /// logical clock.
     #[prost(int64, tag = "6")]
     pub(crate) heartbeat: i64,
-    /// The writer uploads nothing beyond this position.
+    /// The upload limit that the writer has published. The writer uploads no entry beyond this
+    /// position.
     #[prost(message, required, tag = "7")]
     pub(crate) announced: Position,
-    /// The last entry that has been uploaded.
+    /// The index of the last uploaded Raft entry.
     #[prost(uint64, tag = "8")]
     pub(crate) end: u64,
-    /// Every write that was acknowledged before this wall-clock time is at or before `end`.
+    /// The wall-clock time, in Unix milliseconds, up to which the backup is complete: every write
+    /// acknowledged earlier has an index of at most `end`.
     #[prost(int64, tag = "9")]
     pub(crate) complete_until: i64,
-    /// Set if this timeline was started because a clone took over the previous one.
+    /// The point of divergence, if this timeline was started because a clone of the cluster took
+    /// over the previous timeline.
     #[prost(message, optional, tag = "10")]
     pub(crate) fork: Option<Fork>,
 }
 
-/// The point after which a timeline holds the entries of a clone.
+/// The point at which a clone of the cluster took over a timeline. Later entries in that timeline
+/// belong to the clone.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Fork {
-    /// The timeline that the clone took over.
+    /// The path of the timeline that the clone took over.
     #[prost(string, tag = "1")]
     pub(crate) timeline: String,
-    /// The last entry that both logs are known to share.
+    /// The last Raft index that the original's log and the clone's log are known to share.
     #[prost(uint64, tag = "2")]
     pub(crate) last_shared: u64,
     /// [`Head::end`] of the original writer.
     #[prost(uint64, tag = "3")]
     pub(crate) end: u64,
-    /// [`Head::complete`] of the original writer.
+    /// [`Head::complete_until`] of the original writer.
     #[prost(int64, tag = "4")]
     pub(crate) complete_until: i64,
     /// [`Head::heartbeat`] of the original writer.
@@ -72,19 +79,21 @@ pub(crate) struct Fork {
     pub(crate) heartbeat: i64,
 }
 
-/// Identifies a log up to an index, even among clones, which reuse indexes and terms.
+/// A position in a Raft log. The fingerprint distinguishes clones of a cluster, which reuse indexes
+/// and terms.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Position {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// A hash of the last non-empty entry, whose request id is unique. Zero if unknown.
+    /// A hash of the last non-empty entry, which contains a unique request ID. Zero if unknown.
     #[prost(fixed64, tag = "3")]
     pub(crate) fingerprint: u64,
 }
 
-/// All heads of one cluster.
+/// The heads of one cluster: the progress records that its leaders have written to the backup
+/// target.
 #[derive(Clone, Debug, Default)]
 pub struct Heads {
     pub(crate) valid: Vec<Head>,
@@ -129,14 +138,17 @@ pub(crate) fn is_head(path: &str) -> bool {
     })
 }
 
-/// The [`Position::fingerprint`] of a log that ends with `entry`, unless the entry is empty.
+/// Returns the [`Position::fingerprint`] of a log that ends with `entry`, or `None` if the entry
+/// has no payload.
 pub(crate) fn fingerprint(entry: &Entry) -> Option<u64> {
     let payload = Some(entry.payload()).filter(|payload| !payload.is_empty())?;
     let mut hash = Sha256::new();
     hash.update(entry.index.to_le_bytes());
     hash.update(entry.term.to_le_bytes());
     hash.update(payload);
-    let bytes = hash.finalize()[..8].try_into().expect("eight bytes");
+    let bytes = hash.finalize()[..8]
+        .try_into()
+        .expect("the slice is 8 bytes long");
     Some(u64::from_le_bytes(bytes).max(1))
 }
 
@@ -158,13 +170,13 @@ impl Heads {
         heads.filter(move |head| head.timeline == timeline)
     }
 
-    /// The head of a timeline's most recent leader.
+    /// Returns the head written by the timeline's most recent leader.
     pub(crate) fn latest<'a>(&'a self, timeline: &'a str) -> Option<&'a Head> {
         let heads = self.for_timeline(timeline);
         heads.max_by_key(|head| (head.term, head.heartbeat, head.writer))
     }
 
-    /// The earliest point at which a clone took over a timeline.
+    /// Returns the earliest point at which a clone of the cluster took over `timeline`, if any did.
     pub(crate) fn fork_of(&self, timeline: &str) -> Option<&Fork> {
         let forks = self.valid.iter().filter_map(|head| head.fork.as_ref());
         forks

@@ -1,12 +1,14 @@
-//! The order of a cluster's timelines, and the choice of one for a restore.
+//! Orders a cluster's timelines and selects the timeline to restore from.
 //!
-//! A lineage is a set of timelines that are known to come from one Raft log. Clones and restored
-//! clusters can share a cluster id, but each has its own lineage. Lineages are ordered by when they
-//! were alive, never by name:
+//! A lineage is a set of timelines that are known to come from the same Raft log. Clones and
+//! restored clusters can share a cluster ID, but each has its own lineage. Lineages are ordered by
+//! their heartbeats, never by name:
 //!
-//! - One that started after another had stopped is its successor.
-//! - One that ran only while an older one was alive is a clone, and is used only on request.
-//! - If one started while an older one was alive and then outlived it, the operator must choose.
+//! - A lineage that started after another had stopped is its successor.
+//! - A lineage that ran only while an older one was running is a clone, and is restored only on
+//!   request.
+//! - If a lineage started while an older one was running and then outlived it, the operator must
+//!   choose between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +21,16 @@ use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::Damaged;
 use crate::timestamps::PRECISION;
 
-/// Heartbeats that differ by less than this are concurrent: two heartbeat intervals.
+/// Heartbeats that are at most this far apart count as concurrent. The value is two heartbeat
+/// intervals.
 pub(crate) const CONCURRENT_MS: i64 = 10_000;
 
-/// A lineage starts after every heartbeat that it has read. One that was still being uploaded can
-/// be later, by the skew between the two clocks.
+/// The overlap to tolerate between a lineage and its successor. A new lineage starts after every
+/// heartbeat that it has read, but a heartbeat whose upload was still in flight can be later by the
+/// clock skew.
 const LATE_HEARTBEAT_MS: i64 = 2_000;
 
-/// The timelines of one cluster, with what their heads record.
+/// The timelines of one cluster, combined with the progress and heartbeats recorded in their heads.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     cluster: u64,
@@ -34,28 +38,30 @@ pub struct Inventory {
     damaged: Vec<Damaged>,
 }
 
-/// One timeline of an [`Inventory`].
+/// One timeline of an [`Inventory`], with the metadata from its heads.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Summary {
-    /// Its objects.
+    /// The timeline's snapshots and segments.
     pub timeline: Timeline,
-    /// Every write that was acknowledged before this time is in it. Unknown without a head.
+    /// The time up to which the timeline contains every acknowledged write. `None` if the timeline
+    /// has no head.
     pub complete: Option<Moment>,
-    /// Whether it is from a cluster that ran only while an older one with the same id was alive.
+    /// Whether the timeline was written by a clone: a cluster that ran only while an older cluster
+    /// with the same ID was running.
     pub is_clone: bool,
     pub(crate) lineage: String,
     pub(crate) lineage_start: i64,
     pub(crate) heartbeat: i64,
-    /// The last entry that was uploaded, whether or not it is still there.
+    /// The index of the last uploaded entry, even if its segment has since been deleted.
     pub(crate) end: u64,
-    /// The original cluster's part, if a clone has taken over.
+    /// The part of the timeline that the original cluster wrote, if a clone took the timeline over.
     before_fork: Option<Box<Summary>>,
 }
 
 impl Inventory {
-    /// Combines a listing with the heads. Read the heads first, or an upload in between looks
-    /// like a deleted segment.
+    /// Combines a cluster's object listing with its heads. Read the heads before listing the
+    /// objects, or an upload between the two reads looks like a deleted segment.
     pub fn new(cluster: Cluster, heads: &Heads) -> Self {
         let mut timelines = cluster.timelines;
         let named: BTreeSet<_> = heads.valid.iter().map(|head| &head.timeline).collect();
@@ -89,25 +95,28 @@ impl Inventory {
         }
     }
 
-    /// The cluster's id.
+    /// Returns the cluster ID.
     pub fn cluster(&self) -> u64 {
         self.cluster
     }
 
-    /// All timelines, oldest first. One whose head is all that is left has no objects.
+    /// Returns all timelines, oldest first, including timelines that have a head but no remaining
+    /// objects.
     pub fn timelines(&self) -> &[Summary] {
         &self.timelines
     }
 
-    /// Heads that could not be decoded. Their timelines may be in the wrong order.
+    /// Returns the errors for heads that could not be decoded. The timelines of those heads may be
+    /// in the wrong order.
     pub fn damaged(&self) -> &[Damaged] {
         &self.damaged
     }
 
-    /// Chooses the objects for a restore, from the named timeline if there is one.
+    /// Selects the objects needed to restore `point`, using only `timeline` if a name is given.
     ///
     /// # Errors
-    /// If the state is not in the backup, or if several timelines could be meant.
+    /// Fails if the backup does not contain the requested state, or if the choice of timeline is
+    /// ambiguous.
     pub fn plan(&self, point: RestorePoint, timeline: Option<&str>) -> Result<Plan, RestoreError> {
         let Some(name) = timeline else {
             return self.plan_by_default(point);
@@ -119,7 +128,8 @@ impl Inventory {
         self.plan_among(&[found], point)
     }
 
-    /// The timelines that a restore uses unless it is given a name, oldest first.
+    /// Returns the timelines that a restore considers without `--timeline`, oldest first. Data
+    /// written by clones is excluded.
     pub(crate) fn eligible(&self) -> Vec<&Summary> {
         let timelines = self.timelines.iter().filter(|summary| !summary.is_clone);
         timelines.map(Summary::original).collect()
@@ -133,7 +143,7 @@ impl Inventory {
         let mut chosen = eligible
             .iter()
             .filter(|summary| summary.name() == plan.timeline);
-        let chosen = chosen.next().expect("the plan is from one of them");
+        let chosen = chosen.next().expect("the plan uses an eligible timeline");
         self.check_no_concurrent_cluster(chosen)?;
         let others = self.timelines.iter();
         let others =
@@ -150,7 +160,8 @@ impl Inventory {
         Ok(plan)
     }
 
-    /// Fails if another eligible timeline was written by a cluster that ran at the same time.
+    /// Fails if another eligible timeline was written by a cluster that ran concurrently with the
+    /// writer of `own`.
     pub(crate) fn check_no_concurrent_cluster(&self, own: &Summary) -> Result<(), RestoreError> {
         let lineage_lifetimes = lifetimes(&self.timelines);
         let is_conflicting = |other: &&Summary| {
@@ -163,7 +174,8 @@ impl Inventory {
             } else {
                 overlap(a.min(b), a.max(b))
             };
-            // Deleting a rival's directory resolves the conflict, even if its head stays.
+            // Deleting the other timeline's directory resolves the conflict, even if its head
+            // remains.
             is_concurrent && !other.is_empty()
         };
         match self.eligible().into_iter().rfind(is_conflicting) {
@@ -224,7 +236,8 @@ impl Inventory {
                 newest: newest.name().to_owned(),
                 older: chosen.name().to_owned(),
             };
-            // Without a head, a timeline may be a leftover of a deposed leader.
+            // A timeline without a head may be left over from a deposed leader, so it causes only a
+            // warning.
             if newest.complete.is_some() {
                 return Err(refusal);
             }
@@ -238,7 +251,8 @@ impl Summary {
     fn new(timeline: Timeline, heads: &Heads) -> Self {
         let path = timeline.path.clone();
         let head = heads.latest(&path);
-        // Writers of version 0.1.0 have no head, so only their objects show when they were alive.
+        // Version 0.1.0 writes no heads, so only the timestamps of its objects show when it was
+        // running.
         let announced = heads
             .for_timeline(&path)
             .map(|head| head.announced.index)
@@ -273,13 +287,14 @@ impl Summary {
         summary
     }
 
-    /// The name of its directory.
+    /// Returns the name of the timeline's directory.
     pub fn name(&self) -> &str {
         let path = &self.timeline.path;
         path.rsplit_once('/').map_or(path, |(_, name)| name)
     }
 
-    /// The first entry that was uploaded after the oldest image and is no longer there.
+    /// Returns the first Raft index after the oldest snapshot that was uploaded but is missing from
+    /// the listing.
     pub fn missing(&self) -> Option<u64> {
         let snapshot = self.timeline.images.first()?;
         self.timeline.missing_after(snapshot.last(), self.end)
@@ -293,8 +308,8 @@ impl Summary {
         self.before_fork.as_deref().unwrap_or(self)
     }
 
-    /// Whether two timelines of one lineage cannot both be from one cluster. That happens if a
-    /// copy of the cluster continues a timeline that the original has left.
+    /// Returns whether two timelines of the same lineage must have been written by different
+    /// clusters. That happens if a clone continues a timeline that the original cluster has left.
     fn has_diverged_from(&self, other: &Self) -> bool {
         let lifetime = |summary: &Self| {
             let started = Timeline::start_time(&summary.timeline.path);
@@ -327,7 +342,8 @@ impl Summary {
 struct Lifetime {
     first: i64,
     last: i64,
-    /// Whether the times are on the logical clock of the heads, and not those of version 0.1.0.
+    /// Whether the times come from the hybrid logical clock in heads, rather than from the object
+    /// names of version 0.1.0.
     is_logical: bool,
 }
 
@@ -360,14 +376,17 @@ fn is_clone_of(own: Lifetime, older: Lifetime) -> bool {
     older.first < own.first && (older.last >= own.last || both_alive)
 }
 
-/// The newest timeline that has `revision`. A gap in one lineage is never filled from an older
-/// one, where the same revision has other data.
+/// Returns the position in `timelines` of the newest timeline that contains `revision`. A gap in
+/// one lineage is never filled from an older lineage, where the same revision has different data.
 fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, RestoreError> {
     for (at, summary) in timelines.iter().enumerate().rev() {
         if !summary.has_image(|snapshot| snapshot.revision <= revision) {
             continue;
         }
-        let end = summary.timeline.newest().expect("it has an image");
+        let end = summary
+            .timeline
+            .newest()
+            .expect("the timeline has a snapshot");
         if end.revision >= revision {
             return Ok(Some(at));
         }
@@ -383,7 +402,7 @@ fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>,
     Ok(None)
 }
 
-/// Fails if the writers' clocks showed `time` twice.
+/// Fails if `time` is ambiguous because the writers' clocks went backward and passed it twice.
 fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError> {
     let mut objects: Vec<_> = timelines
         .iter()

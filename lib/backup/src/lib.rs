@@ -1,17 +1,19 @@
-//! What the backups of a cluster consist of, and where they lie. Members write them, `quorateutl` reads them.
+//! Continuous backup and point-in-time restore: the object format, the writer and the restore
+//! planner. Members write backups, and `quorateutl` reads them.
 //!
 //! ```text
-//!   PLACE/<cluster>/<timeline>/image-<index>-r<revision>-<time>.db          as `snapshot save` makes it
-//!                              log-<first>-<last>-r<revision>-<time>.pb     the committed entries after it
-//!   PLACE/<cluster>/heads/<timeline>.<term>-<writer>                        how far each timeline is written
+//!   TARGET/<cluster>/<timeline>/image-<index>-r<revision>-<time>.db        full snapshot
+//!                               log-<first>-<last>-r<revision>-<time>.pb   committed Raft entries
+//!   TARGET/<cluster>/heads/<timeline>.<term>-<writer>                      a leader's progress
 //! ```
 //!
-//! A [`Timeline`] is one log without gaps, in which each image is a place to begin: an image and the segments after it
-//! give every state that the cluster was in. Where the log cannot go on from what is there, another timeline begins.
-//! Objects appear whole or not at all, and only heads are ever overwritten.
+//! A [`Timeline`] is a gapless Raft log, stored in segments, plus snapshots in the format of
+//! `snapshot save`. A snapshot and the segments after it can reproduce every later state of the
+//! cluster. A leader that cannot continue an existing timeline starts a new one. Objects are
+//! written atomically, and only heads are overwritten.
 //!
 //! [`writer::Writer`] decides what a member writes and deletes. [`Inventory`] and [`Plan`] decide
-//! what a restore reads. Neither does any IO: that is the job of [`Place`].
+//! what a restore reads. All three are sans-IO; [`BackupTarget`] performs the IO.
 #![forbid(unsafe_code)]
 
 mod catalog;

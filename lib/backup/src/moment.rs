@@ -1,4 +1,4 @@
-//! Moments as names and people write them.
+//! Wall-clock timestamps, formatted for object names and as RFC 3339.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,28 +8,29 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// How a moment stands in a name: without colons, which some systems do not take.
+/// The timestamp format in object names. It has no colons, which some file systems reject.
 const NAME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 
-/// A moment by the clock of who wrote it down, in milliseconds since 1970.
+/// A wall-clock time in milliseconds since the Unix epoch, according to the machine that recorded
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub i64);
 
 impl Moment {
-    /// This one.
+    /// Returns the current system time.
     pub fn now() -> Self {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let ms = since.unwrap_or_default().as_millis();
         Self(i64::try_from(ms).unwrap_or(i64::MAX))
     }
 
-    /// The moment that was `passed` before.
+    /// Subtracts `duration` from this time, saturating on overflow.
     pub fn before(self, duration: Duration) -> Self {
         let ms = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         Self(self.0.saturating_sub(ms))
     }
 
-    /// How long ago `earlier` was; zero when it lies in the future.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Self) -> Duration {
         let ms = u64::try_from(self.0.saturating_sub(earlier.0));
         Duration::from_millis(ms.unwrap_or_default())
@@ -59,7 +60,7 @@ impl fmt::Display for Moment {
 impl FromStr for Moment {
     type Err = String;
 
-    /// RFC 3339, with any offset.
+    /// Parses an RFC 3339 timestamp with any UTC offset.
     fn from_str(text: &str) -> Result<Self, String> {
         let moment: Timestamp = text.parse().map_err(|_| {
             format!(

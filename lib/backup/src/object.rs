@@ -1,53 +1,55 @@
-//! The names of objects, which say what is in them: a listing is all that it takes to choose.
+//! Object names. Each name encodes the object's Raft indexes, revision and time, so a restore can
+//! be planned from a listing alone.
 
 use crate::moment::Moment;
 
-/// What an object holds.
+/// The type of a backup object, and the Raft indexes that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The whole state after this entry.
+    /// A full snapshot of the store.
     Image {
-        /// The entry.
+        /// The index of the last Raft entry applied to the snapshot.
         index: u64,
     },
-    /// All entries from the first to the last.
+    /// A log segment: a contiguous range of committed Raft entries.
     Segment {
-        /// The first.
+        /// The index of the first entry.
         first: u64,
-        /// The last.
+        /// The index of the last entry, inclusive.
         last: u64,
     },
 }
 
-/// An image or a segment that lies in a timeline.
+/// A snapshot or log segment in a timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// What it holds.
+    /// The object's type and Raft indexes.
     pub kind: Kind,
-    /// The revision that it leads to. A segment may end before it, when its member was busy; never behind it.
+    /// The store revision after the object's last entry. For a segment from a busy member, this is
+    /// an upper bound: the segment may end at an earlier revision.
     pub revision: i64,
-    /// When that was: every write in it had been made by then.
+    /// The time by which every write in the object had been applied.
     pub time: Moment,
-    /// Its length.
+    /// The object's size in bytes.
     pub bytes: u64,
-    /// Where it lies, from the place on.
+    /// The object's path, relative to the root of the backup target.
     pub path: String,
 }
 
-/// Where an image lies.
+/// Returns the path of a full snapshot in `timeline`.
 pub fn snapshot_path(timeline: &str, index: u64, revision: i64, time: Moment) -> String {
     let time = time.to_name();
     format!("{timeline}/image-{index:016}-r{revision}-{time}.db")
 }
 
-/// Where a segment lies.
+/// Returns the path of a log segment in `timeline`.
 pub fn segment_path(timeline: &str, first: u64, last: u64, revision: i64, time: Moment) -> String {
     let time = time.to_name();
     format!("{timeline}/log-{first:016}-{last:016}-r{revision}-{time}.pb")
 }
 
 impl Object {
-    /// What the path says; none for what is not ours.
+    /// Parses an object's path. Returns `None` if the path does not name a snapshot or segment.
     pub(crate) fn parse(path: &str, bytes: u64) -> Option<Self> {
         let (_, name) = path.rsplit_once('/')?;
         let (kind, rest) = if let Some(rest) = name.strip_prefix("image-") {
@@ -71,7 +73,7 @@ impl Object {
         })
     }
 
-    /// The last entry that is in it.
+    /// Returns the index of the last Raft entry that the object covers.
     pub fn last(&self) -> u64 {
         match self.kind {
             Kind::Image { index } => index,
@@ -88,14 +90,14 @@ mod tests {
     fn object_names_round_trip_and_invalid_names_are_ignored() {
         let time = Moment(1_798_723_844_123);
         let path = segment_path("7/line", 12, 345, 99, time);
-        let object = Object::parse(&path, 8).expect("it is ours");
+        let object = Object::parse(&path, 8).unwrap();
         let kind = Kind::Segment {
             first: 12,
             last: 345,
         };
         assert_eq!((object.kind, object.revision), (kind, 99));
         assert_eq!((object.time, object.bytes), (time, 8));
-        let object = Object::parse(&snapshot_path("7/line", 12, 99, time), 8).expect("it is ours");
+        let object = Object::parse(&snapshot_path("7/line", 12, 99, time), 8).unwrap();
         assert_eq!(
             (object.kind, object.last()),
             (Kind::Image { index: 12 }, 12)

@@ -1,4 +1,5 @@
-//! The decisions of a restore: which entries to apply, and whether the result is what was asked for.
+//! Point-in-time restore logic: selects the entries to apply and verifies that the result is the
+//! requested state.
 
 use std::time::Duration;
 
@@ -14,36 +15,37 @@ use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::{Damaged, Segment, UncertaintyWindow};
 use crate::timestamps::PRECISION;
 
-/// How far a healthy backup can be behind. A time this close after its end is restored with a
-/// warning; a later one is refused.
+/// The longest that a healthy backup lags behind the cluster. A restore time at most this far past
+/// the end of the backup causes a warning; a later time is rejected.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// One restore. Load the recipe's image, pass its segments to [`Plan::select`] in order until
-/// [`Plan::is_done`], and then call [`Plan::finish`].
+/// The state of one restore. Load the snapshot in [`Plan::recipe`], pass the recipe's segments to
+/// [`Plan::select`] in order until [`Plan::is_done`], and then call [`Plan::finish`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Plan {
-    /// The name of the timeline.
+    /// The name of the timeline to restore from.
     pub timeline: String,
-    /// The objects to read.
+    /// The snapshot and segments to read.
     pub recipe: Recipe,
-    /// Reasons why the result may not be the state that the operator means.
+    /// Reasons why the restored state may differ from what the operator intended.
     pub warnings: Vec<String>,
     cluster: u64,
     point: RestorePoint,
-    /// The last entry that the timeline is known to have had.
+    /// The index of the last entry known to have been uploaded to the timeline.
     end: u64,
     complete: Option<Moment>,
-    /// The first object of the next timeline; `Some(None)` if that has no image.
+    /// The first snapshot of the next timeline. `None` if there is no next timeline, and
+    /// `Some(None)` if it has no snapshot.
     next: Option<Option<Object>>,
-    /// The last entry that was selected.
+    /// The index of the last entry selected so far.
     index: u64,
-    /// Whether an entry with a later timestamp than the target was seen.
+    /// Whether an entry with a timestamp after the requested time has been seen.
     is_past_point: bool,
     is_done: bool,
 }
 
-/// Why a restore would not give the requested state.
+/// The reason why a restore cannot produce the requested state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message documents its variant")]
@@ -104,10 +106,10 @@ pub enum RestoreError {
 /// The timeline that a plan restores from.
 pub(crate) struct Source<'a> {
     pub(crate) name: &'a str,
-    /// The last entry that it is known to have had.
+    /// The index of the last entry known to have been uploaded to the timeline.
     pub(crate) end: u64,
     pub(crate) complete: Option<Moment>,
-    /// The timeline that follows it.
+    /// The next newer timeline, if any.
     pub(crate) next: Option<&'a Timeline>,
 }
 
@@ -133,11 +135,12 @@ impl Plan {
         }
     }
 
-    /// Checks the next segment, and returns it with only the entries to apply. For a revision,
-    /// the caller stops as soon as the store has reached it.
+    /// Verifies and decodes the next segment, and returns it with only the entries to apply. When
+    /// restoring to a revision, the caller must stop as soon as the store reaches that revision.
     ///
     /// # Errors
-    /// If the segment is damaged, or its timestamps cannot decide about the target time.
+    /// Fails if the segment is damaged, or if its timestamps cannot determine which entries precede
+    /// the requested time.
     pub fn select(&mut self, object: &Object, content: Bytes) -> Result<Segment, RestoreError> {
         let Kind::Segment { first, last } = object.kind else {
             return Err(Damaged::new(&object.path, "it is not a segment").into());
@@ -155,7 +158,8 @@ impl Plan {
         Ok(segment)
     }
 
-    /// How many of the segment's entries had been acknowledged at `time`.
+    /// Returns the number of entries at the start of the segment that had been acknowledged by
+    /// `time`.
     fn count_until(
         &mut self,
         time: Moment,
@@ -197,16 +201,16 @@ impl Plan {
         Ok(count)
     }
 
-    /// Whether the target time has been reached.
+    /// Returns whether the requested time has been reached, so that no more segments are needed.
     pub fn is_done(&self) -> bool {
         self.is_done
     }
 
-    /// Checks that the restored state, which has this revision and time, is the requested one.
-    /// Returns the warnings.
+    /// Verifies that the restored state, described by `revision` and `time`, is the requested
+    /// state. Returns the warnings.
     ///
     /// # Errors
-    /// If acknowledged writes are, or may be, missing from it.
+    /// Fails if acknowledged writes are, or may be, missing from the restored state.
     pub fn finish(mut self, revision: i64, time: Moment) -> Result<Vec<String>, RestoreError> {
         if self.is_done
             || matches!(self.point, RestorePoint::Revision(wanted) if revision >= wanted)
@@ -240,7 +244,7 @@ impl Plan {
         complete: Moment,
         revision: i64,
     ) -> Result<(), RestoreError> {
-        // Without a head, an idle cluster cannot be told from a backup that has stopped.
+        // Without a head, an idle cluster is indistinguishable from a backup that has stopped.
         let may_be_idle = self.complete.is_none();
         let is_plausible = match &self.next {
             Some(Some(snapshot)) if may_be_idle && snapshot.revision == revision => true,
@@ -266,7 +270,8 @@ impl Plan {
     }
 }
 
-/// Elections and restarts add entries too, which make no difference to a restored cluster.
+/// Returns whether `entry` is a client's write. Elections and restarts also append entries, but
+/// those do not affect a restored cluster.
 fn is_client_write(entry: &Entry) -> bool {
     if entry.kind() != Ok(EntryType::EntryNormal) || entry.payload().is_empty() {
         return false;

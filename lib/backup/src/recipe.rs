@@ -1,92 +1,95 @@
-//! What to take for the state that somebody wants back: an image, and the log after it.
+//! Finds the base snapshot and the log segments needed to reach a restore point.
 
 use crate::catalog::{Cluster, Timeline};
 use crate::moment::Moment;
 use crate::object::Object;
 
-/// The state that is wanted.
+/// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePoint {
-    /// The last one.
+    /// The latest state in the backup.
     Newest,
-    /// The one in which this revision was the newest.
+    /// The state at this store revision.
     Revision(i64),
-    /// That of this moment.
+    /// The state at this wall-clock time.
     Moment(Moment),
 }
 
-/// An image and the segments that lead on from it, perhaps further than wanted.
+/// The objects needed for a restore: a base snapshot and the log segments after it. The segments
+/// may extend past the restore point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recipe {
-    /// Where to begin.
+    /// The full snapshot to load first.
     pub image: Object,
-    /// What to apply then, in this order.
+    /// The log segments to replay on top of the snapshot, in order.
     pub segments: Vec<Object>,
-    /// The first entry that is missing behind the segments although later ones are there.
+    /// The first missing Raft index, if `segments` ends at a gap and the timeline has more segments
+    /// beyond the gap.
     pub missing: Option<u64>,
 }
 
-/// Why a state cannot be had.
+/// The reason why the backup does not contain the requested state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoRecipe {
-    /// No image has come to its end yet.
+    /// The backup has no complete snapshot yet.
     #[error("no full snapshot has completed yet")]
     Empty,
-    /// It is older than all that is kept.
+    /// The requested state is older than the oldest retained snapshot.
     #[error(
         "the requested state is older than the backup, which starts at revision {revision} \
          ({time})"
     )]
     TooOld {
-        /// Its revision.
+        /// The revision of the oldest snapshot.
         revision: i64,
-        /// Its time.
+        /// The time of the oldest snapshot.
         time: Moment,
     },
-    /// It is newer than all that there is.
+    /// The requested state is newer than the end of the backup.
     #[error(
         "the requested state is newer than the backup, which ends at revision {revision} ({time})"
     )]
     TooNew {
-        /// The last revision.
+        /// The last revision in the backup.
         revision: i64,
-        /// Its time.
+        /// The time of the last revision in the backup.
         time: Moment,
     },
-    /// Nothing was backed up then.
+    /// The requested time falls in a gap between two timelines.
     #[error(
         "the requested time falls in a gap in the backup, which stops at {end} (revision \
          {end_revision}) and resumes at {begin} (revision {begin_revision}); restore one of these \
          two states"
     )]
     Between {
-        /// The last moment before.
+        /// The last restorable time before the gap.
         end: Moment,
-        /// Its revision.
+        /// The last revision before the gap.
         end_revision: i64,
-        /// The first one after.
+        /// The first restorable time after the gap.
         begin: Moment,
-        /// Its revision.
+        /// The first revision after the gap.
         begin_revision: i64,
     },
 }
 
 impl Recipe {
-    /// Looks for the latest timeline that has it: after a restore, revisions are there twice.
+    /// Finds the objects for `point` in the newest timeline that contains it. A restored cluster
+    /// reuses revisions, so several timelines can contain the same revision.
     ///
     /// # Errors
-    /// If none has.
+    /// Fails if no timeline contains the requested state.
     pub fn find(cluster: &Cluster, point: RestorePoint) -> Result<Self, NoRecipe> {
         let restorable = || {
             let timelines = cluster.timelines.iter();
             timelines.filter(|timeline| !timeline.images.is_empty())
         };
         let newest = restorable().next_back().ok_or(NoRecipe::Empty)?;
-        let end = newest.newest().expect("it has an image");
+        let end = newest.newest().expect("the timeline has a snapshot");
         let oldest = restorable()
             .filter_map(|timeline| timeline.images.first())
             .next()
-            .expect("there is one");
+            .expect("at least one timeline has a snapshot");
         let too_old = NoRecipe::TooOld {
             revision: oldest.revision,
             time: oldest.time,
@@ -98,7 +101,7 @@ impl Recipe {
         match point {
             RestorePoint::Newest => Ok(Self::from_snapshot(
                 newest,
-                newest.images.last().expect("it has one"),
+                newest.images.last().expect("the timeline has a snapshot"),
             )),
             RestorePoint::Revision(revision) => {
                 let mut may_be_newer = false;
@@ -108,7 +111,7 @@ impl Recipe {
                         .iter()
                         .rfind(|candidate| candidate.revision <= revision);
                     let Some(snapshot) = snapshot else { continue };
-                    let end = timeline.newest().expect("it has an image");
+                    let end = timeline.newest().expect("the timeline has a snapshot");
                     if end.revision >= revision {
                         return Ok(Self::from_snapshot(timeline, snapshot));
                     }
@@ -127,7 +130,7 @@ impl Recipe {
                         later = timeline.images.first();
                         continue;
                     };
-                    let end = timeline.newest().expect("it has an image");
+                    let end = timeline.newest().expect("the timeline has a snapshot");
                     return match later {
                         Some(later) if end.time < moment => Err(NoRecipe::Between {
                             end: end.time,
@@ -160,7 +163,8 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    /// Image and last entry that are taken, or why not.
+    /// Returns the index of the selected snapshot and of the last selected entry, or the error
+    /// message.
     fn restore_range(point: RestorePoint) -> Result<(u64, u64), String> {
         let catalog = catalog(&[
             TimelineSpec(
@@ -168,9 +172,9 @@ mod tests {
                 &[(1, 10), (3, 30)],
                 &[(2, 11, 20), (3, 21, 30), (4, 31, 50)],
             ),
-            // The cluster was restored at revision 25, and went on.
+            // The cluster was restored at revision 25 and then accepted more writes.
             TimelineSpec("b", &[(6, 25)], &[(7, 26, 35)]),
-            // A new image is under way.
+            // The first snapshot of this timeline is still being uploaded.
             TimelineSpec("c", &[], &[(9, 90, 95)]),
         ]);
         let recipe = Recipe::find(&catalog.clusters[0], point).map_err(|it| it.to_string())?;
@@ -187,7 +191,7 @@ mod tests {
         let hour = |hour: i64| restore_range(RestorePoint::Moment(Moment(hour * HOUR)));
         assert_eq!(hour(2), Ok((10, 50)));
         assert_eq!(hour(4), Ok((30, 50)));
-        assert_eq!(hour(8), Ok((25, 35)), "nothing was written since");
+        assert_eq!(hour(8), Ok((25, 35)), "there were no writes after hour 7");
     }
 
     #[test]
@@ -208,8 +212,7 @@ mod tests {
             restore_range(RestorePoint::Revision(51)),
             Err(end.to_owned())
         );
-        let error =
-            restore_range(RestorePoint::Moment(Moment(5 * HOUR))).expect_err("nobody knows");
+        let error = restore_range(RestorePoint::Moment(Moment(5 * HOUR))).unwrap_err();
         assert!(
             error.contains("stops at 1970-01-01T04:00:00.000Z (revision 50)"),
             "{error}"

@@ -1,11 +1,12 @@
-//! A stretch of the committed log with the moments at which it had come how far.
+//! The log segment format: a range of committed Raft entries with the times at which they were
+//! applied.
 //!
 //! ```text
-//!   protobuf message { cluster = 1, marks = 2, entries = 3 (etcd's raftpb.Entry), lease_ttl_min = 4,
-//!                      windows = 5 } | SHA-256 of it
+//!   message { cluster = 1, marks = 2, entries = 3, lease_ttl_min = 4, windows = 5 } | SHA-256
 //! ```
 //!
-//! The digest stands where `etcdctl snapshot save` puts that of an image.
+//! The message is a protobuf, and its entries are etcd's `raftpb.Entry`. The checksum is at the
+//! end, as in a file from `etcdctl snapshot save`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -16,38 +17,40 @@ use crate::moment::Moment;
 
 const DIGEST_BYTES: usize = 32;
 
-/// The number of the entries' field.
+/// The protobuf field number of [`Segment::entries`].
 const ENTRIES_TAG: u32 = 3;
 
-/// What a segment holds.
+/// A decoded log segment: a range of committed Raft entries and their timestamps.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Segment {
-    /// The cluster whose log it is.
+    /// The ID of the cluster that committed the entries.
     #[prost(uint64, tag = "1")]
     pub cluster: u64,
-    /// How far the log had come when; in order, the last one at the last entry.
+    /// The timestamps of the entries, in index order. The last mark is for the last entry.
     #[prost(message, repeated, tag = "2")]
     pub marks: Vec<Mark>,
-    /// The entries, without gaps.
+    /// The Raft entries, with consecutive indexes.
     #[prost(message, repeated, tag = "3")]
     pub entries: Vec<Entry>,
-    /// The TTL, in seconds, to which the members raise shorter ones when they apply a grant.
+    /// The cluster's minimum lease TTL, in seconds. Members raise a shorter TTL to this value when
+    /// they apply a lease grant.
     #[prost(int64, tag = "4")]
     pub lease_ttl_min: i64,
 }
 
-/// By this moment, everything up to this entry had been applied.
+/// A timestamp in a segment: every entry up to `index` had been applied by `time`.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Mark {
-    /// In milliseconds since 1970.
+    /// The wall-clock time, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "1")]
     pub time: i64,
-    /// The entry.
+    /// The index of the last Raft entry that had been applied by `time`.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
 
-/// Entries whose time is known only roughly: after `since`, and no later than their mark.
+/// A range of entries with imprecise timestamps. Each entry was acknowledged after `since` and no
+/// later than the time of its [`Mark`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct UncertaintyWindow {
     #[prost(uint64, tag = "1")]
@@ -71,18 +74,18 @@ struct Extension {
     windows: Vec<UncertaintyWindow>,
 }
 
-/// Why an object cannot be used.
+/// The error for a backup object that is corrupt or does not match its name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is damaged: {problem}")]
 pub struct Damaged {
-    /// The object.
+    /// The object's path.
     pub path: String,
-    /// What is wrong with it.
+    /// A description of the damage.
     pub problem: String,
 }
 
 impl Damaged {
-    /// Damage in an object.
+    /// Creates an error for the object at `path`.
     pub fn new(path: &str, problem: impl Into<String>) -> Self {
         Self {
             path: path.to_owned(),
@@ -92,10 +95,10 @@ impl Damaged {
 }
 
 impl Segment {
-    /// Reads and checks a segment that should hold these entries.
+    /// Decodes a segment and verifies that it contains exactly the entries `first..=last`.
     ///
     /// # Errors
-    /// If a bit of it is not as it was written, or it is another one.
+    /// Fails if the checksum does not match, the content is malformed, or the index range differs.
     pub fn read(path: &str, bytes: Bytes, first: u64, last: u64) -> Result<Self, Damaged> {
         Self::read_all(path, bytes, first, last).map(|(segment, _)| segment)
     }
@@ -120,14 +123,15 @@ impl Segment {
         Ok((segment, extension.windows))
     }
 
-    /// The time by which an entry of this segment had been applied.
+    /// Returns the time by which the entry at `index` had been applied, or `None` if `index` is
+    /// after the last mark.
     pub fn time_of(&self, index: u64) -> Option<Moment> {
         let at = self.marks.partition_point(|mark| mark.index < index);
         self.marks.get(at).map(|mark| Moment(mark.time))
     }
 }
 
-/// Verifies and strips the digest at the end of an object.
+/// Verifies the SHA-256 checksum at the end of an object, and returns the content without it.
 pub(crate) fn checked_content(path: &str, bytes: &Bytes) -> Result<Bytes, Damaged> {
     let length = bytes.len().checked_sub(DIGEST_BYTES);
     let length = length.ok_or_else(|| Damaged::new(path, "it is truncated"))?;
@@ -135,10 +139,11 @@ pub(crate) fn checked_content(path: &str, bytes: &Bytes) -> Result<Bytes, Damage
     Ok(bytes.slice(..length))
 }
 
-/// Compares the digest that an object ends with to that of its content.
+/// Compares the checksum stored at the end of an object with the checksum computed from its
+/// content.
 ///
 /// # Errors
-/// If they differ.
+/// Fails if the checksums differ.
 pub fn check_digest(path: &str, expected: &[u8], found: &[u8]) -> Result<(), Damaged> {
     if expected == found {
         return Ok(());
@@ -149,7 +154,7 @@ pub fn check_digest(path: &str, expected: &[u8], found: &[u8]) -> Result<(), Dam
     ))
 }
 
-/// A segment that grows, as the bytes that it will be written as.
+/// Builds a log segment incrementally, encoding each entry as it is added.
 #[derive(Debug, Default)]
 pub struct Builder {
     entries: Vec<u8>,
@@ -159,11 +164,10 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds the next entry.
+    /// Appends an entry.
     ///
     /// # Panics
-    ///
-    /// If it does not follow the last one.
+    /// Panics if the entry's index does not directly follow the previous entry's.
     pub fn add(&mut self, entry: &Entry) {
         let first = match self.range {
             Some((first, last)) => {
@@ -176,7 +180,8 @@ impl Builder {
         prost::encoding::message::encode(ENTRIES_TAG, entry, &mut self.entries);
     }
 
-    /// Adds the next entry with its time, and with a lower bound if that time is imprecise.
+    /// Appends an entry that was applied by `time`. If that time is imprecise, `since` is its lower
+    /// bound.
     pub(crate) fn add_with_time(&mut self, entry: &Entry, time: Moment, since: Option<Moment>) {
         self.add(entry);
         let index = entry.index;
@@ -197,7 +202,7 @@ impl Builder {
         }
     }
 
-    /// Notes that everything in it had been applied by now.
+    /// Records that all entries added so far had been applied by `now`.
     pub fn mark(&mut self, now: Moment) {
         if let Some((_, index)) = self.range
             && self.marks.last().is_none_or(|last| last.index < index)
@@ -207,17 +212,17 @@ impl Builder {
         }
     }
 
-    /// The first and the last entry, if there are any.
+    /// Returns the first and last Raft index, or `None` if the segment is empty.
     pub fn range(&self) -> Option<(u64, u64)> {
         self.range
     }
 
-    /// About how long it has become.
+    /// Returns the approximate encoded size in bytes.
     pub fn bytes(&self) -> usize {
         self.entries.len()
     }
 
-    /// The whole object.
+    /// Returns the encoded segment, followed by its checksum.
     pub fn finish(&self, cluster: u64, lease_ttl_min: i64) -> Bytes {
         let head = Segment {
             cluster,
@@ -229,8 +234,11 @@ impl Builder {
         let extension = Extension { windows };
         let length = head.encoded_len() + extension.encoded_len() + self.entries.len();
         let mut bytes = Vec::with_capacity(length + DIGEST_BYTES);
-        head.encode(&mut bytes).expect("a vector grows");
-        extension.encode(&mut bytes).expect("a vector grows");
+        head.encode(&mut bytes)
+            .expect("encoding into a Vec cannot fail");
+        extension
+            .encode(&mut bytes)
+            .expect("encoding into a Vec cannot fail");
         bytes.extend_from_slice(&self.entries);
         let digest = Sha256::digest(&bytes);
         bytes.extend_from_slice(&digest);
@@ -256,10 +264,10 @@ mod tests {
 
     #[test]
     fn segment_round_trips() {
-        let segment = Segment::read("s", sample_segment(), 5, 7).expect("it is whole");
+        let segment = Segment::read("s", sample_segment(), 5, 7).unwrap();
         assert_eq!(segment.cluster, 9);
         let times: Vec<_> = segment.marks.iter().map(|mark| mark.time).collect();
-        assert_eq!(times, [5, 6, 7], "the first moment of each counts");
+        assert_eq!(times, [5, 6, 7], "each entry keeps its first timestamp");
         assert_eq!(segment.entries[2].payload(), &b"content"[..]);
     }
 
@@ -272,7 +280,7 @@ mod tests {
             assert!(Segment::read("s", bytes.into(), 5, 7).is_err(), "{at}");
             assert!(Segment::read("s", whole.slice(..at), 5, 7).is_err(), "{at}");
         }
-        let other = Segment::read("a/b.pb", whole, 5, 8).expect_err("it has no entry 8");
+        let other = Segment::read("a/b.pb", whole, 5, 8).unwrap_err();
         assert_eq!(
             other.to_string(),
             "a/b.pb is damaged: its entries do not match the index range in its name"

@@ -1,21 +1,23 @@
-//! When each entry was acknowledged.
+//! Estimates when each Raft entry was acknowledged, for point-in-time restore.
 //!
-//! Entries carry no time, so every member records when it applies them. Followers do too, because
-//! the next leader uploads what the last one did not. Applying gives an upper bound. The lower
-//! bound is the start of the last linearizable read that did not see the entry.
+//! Entries carry no timestamp, so every member records when it applies them. Followers do so too,
+//! because a new leader uploads the entries that its predecessor did not. The apply time is the
+//! upper bound. The lower bound is the start of the last linearizable read that did not see the
+//! entry.
 
 use std::time::Duration;
 
 use crate::moment::Moment;
 
-/// If the bounds of an entry are further apart than this, its segment records both, and a restore
-/// refuses the times between them.
+/// The precision of entry timestamps. If an entry's time bounds are further apart, its segment
+/// records both bounds, and a restore rejects any time between them.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);
 
-/// About 2 MiB. Merged down to [`PRECISION`], this covers hours of an unreachable target.
+/// Limits the samples to about 2 MiB. Once merged to [`PRECISION`], this many samples cover hours
+/// during which the backup target is unreachable.
 const SAMPLES_MAX: usize = 32 << 10;
 
-/// A reading of both clocks.
+/// A simultaneous reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
     pub(crate) wall: Moment,
@@ -23,7 +25,8 @@ pub struct ClockReading {
 }
 
 impl ClockReading {
-    /// `monotonic` counts from any fixed instant in the life of the process.
+    /// Creates a reading. `monotonic` is measured from any instant that is fixed for the life of
+    /// the process.
     pub fn new(wall: Moment, monotonic: Duration) -> Self {
         Self { wall, monotonic }
     }
@@ -47,25 +50,26 @@ pub struct Observation {
     pub revision: i64,
 }
 
-/// The entries that were applied between two observations.
+/// The time bounds shared by all entries that were applied between two observations.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    /// The last of them.
+    /// The index of the last entry in the sample.
     index: u64,
     pub(crate) revision: i64,
-    /// None of them had been acknowledged at this time.
+    /// The lower bound: no entry in the sample had been acknowledged at this time.
     since: Option<ClockReading>,
-    /// All of them had been applied at this time.
+    /// The upper bound: every entry in the sample had been applied by this time.
     pub(crate) until: ClockReading,
 }
 
-/// The recent samples of one process.
+/// The time bounds of the entries that this process has applied.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     samples: Vec<Sample>,
-    /// The start of the last linearizable read.
+    /// The start time of the last successful linearizable read.
     confirmed: Option<ClockReading>,
-    /// The last time at which this member was not the leader of `term`.
+    /// A lower bound for this member's election: the last observation before it became the leader
+    /// of `term`.
     elected: Option<ClockReading>,
     term: Option<u64>,
     previous: Option<ClockReading>,
@@ -98,14 +102,14 @@ impl Timestamps {
         self.samples.last().map_or(0, |sample| sample.index)
     }
 
-    /// The sample that holds an entry, if the entry has been applied.
+    /// Returns the sample that covers `index`, or `None` if that entry has not been applied.
     pub(crate) fn sample(&self, index: u64) -> Option<&Sample> {
         let at = self.samples.partition_point(|sample| sample.index < index);
         self.samples.get(at)
     }
 
-    /// The time of an applied entry, and its lower bound if that is not close. `floor` is the
-    /// bound for entries that are older than this process.
+    /// Returns the timestamp of an applied entry, and also its lower bound if the timestamp is
+    /// imprecise. `floor` is the lower bound for entries that predate this process.
     pub(crate) fn time_bounds(
         &self,
         index: u64,
@@ -124,14 +128,15 @@ impl Timestamps {
         (sample.until.wall, since)
     }
 
-    /// The last time at which no entry after `index` had been acknowledged.
+    /// Returns the latest time at which no entry after `index` had been acknowledged.
     pub(crate) fn complete_until(&self, index: u64) -> Option<Moment> {
         let next = self.sample(index + 1);
         let since = next.map_or(self.confirmed, |sample| sample.since);
         since.map(|since| since.wall)
     }
 
-    /// Frees at least a quarter by merging old samples, within the precision if that is enough.
+    /// Frees at least a quarter of the samples by merging old ones. Samples are merged beyond
+    /// [`PRECISION`] only if that is necessary to free enough.
     fn shrink(&mut self) {
         let recent = self.samples.split_off(SAMPLES_MAX * 3 / 4);
         self.samples.dedup_by(|next, kept| {

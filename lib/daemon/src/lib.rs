@@ -1,7 +1,7 @@
-//! What members and proxies have in common as processes: they log in etcd's shape, tell systemd that they serve, and
-//! show what they spend their time on.
+//! Process infrastructure shared by members and proxies: logging in etcd's format, systemd
+//! readiness notification, the open file limit and CPU profiling.
 //!
-//! Nothing here knows what the process is for.
+//! This crate does not depend on the role of the process.
 #![forbid(unsafe_code)]
 
 mod compat;

@@ -1,4 +1,5 @@
-//! Tells systemd that the member serves, by its protocol: one datagram to the socket that `NOTIFY_SOCKET` names.
+//! systemd readiness notification (`sd_notify`): sends one datagram to the socket named by
+//! `NOTIFY_SOCKET`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,10 +7,10 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use tracing::{error, info};
 
-/// The variable that a unit of `Type=notify` is started with.
+/// The environment variable that systemd sets for a unit with `Type=notify`.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// The member is ready; nothing happens unless a service manager waits for that.
+/// Notifies systemd that the process is ready to serve. Does nothing unless `NOTIFY_SOCKET` is set.
 pub fn ready() {
     let Some(socket) = std::env::var_os(SOCKET_VARIABLE).filter(|socket| !socket.is_empty()) else {
         return;
@@ -30,7 +31,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A path, or behind an `@` a name that is in no directory.
+/// Parses a socket path, or a Linux abstract socket name if the value starts with `@`.
 fn address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     {
@@ -61,7 +62,7 @@ mod tests {
         }
         assert!(
             send(path.as_os_str(), "READY=1").is_err(),
-            "nobody listens any more"
+            "sending must fail after the socket is closed"
         );
     }
 }

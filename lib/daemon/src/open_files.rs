@@ -1,4 +1,4 @@
-//! The limit on open files (`RLIMIT_NOFILE`).
+//! Raises the process's limit on open files (`RLIMIT_NOFILE`), and counts its open descriptors.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;

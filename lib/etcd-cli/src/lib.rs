@@ -1,12 +1,13 @@
-//! What the command lines of etcd's programs have in common, for all of Quorate's.
+//! Command-line parsing and output formatting that match etcd's Go tools, shared by all Quorate
+//! binaries.
 //!
 //! ```text
-//!   cobra    commands, flags, usage texts, mistakes and completion as cobra and pflag have them
-//!   go       values as Go reads and writes them: numbers, booleans, durations, quoted strings
-//!   table    columns between lines, and sizes
+//!   cobra    commands, flags, usage, error messages and completion, as in cobra and pflag
+//!   go       Go's syntax for numbers, booleans, durations and quoted strings
+//!   table    bordered tables and human-readable sizes
 //! ```
 //!
-//! Texts in, values and texts out: nothing here reads a file or a variable, prints, or ends a process.
+//! This crate is pure: it never reads files or environment variables, prints, or exits the process.
 #![forbid(unsafe_code)]
 
 pub mod cobra;

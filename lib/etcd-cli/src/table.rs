@@ -1,6 +1,6 @@
-//! Columns between lines, as etcd's tools draw them, and sizes as they say them.
+//! Formats bordered tables and human-readable byte sizes like etcd's tools.
 
-/// Names in the middle, cells to the right.
+/// Renders a bordered table with centered column headers and right-aligned cells.
 pub fn draw(columns: &[&str], rows: &[Vec<String>]) -> String {
     let width_of = |text: &str| text.chars().count();
     let widths: Vec<usize> = (0..columns.len())
@@ -29,7 +29,7 @@ pub fn draw(columns: &[&str], rows: &[Vec<String>]) -> String {
     text + &border("└", "┴", "┘")
 }
 
-/// Decimal units, two digits below ten.
+/// Formats a byte count in SI units, with one decimal place for values below 10: `2.1 GB`, `25 kB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

@@ -1,4 +1,4 @@
-//! Members that DNS lists, for the proxies: `--discovery-srv`.
+//! Discovers the proxies' upstream members from DNS SRV records (`--discovery-srv`).
 //!
 //! ```text
 //!   _etcd-client-ssl[-NAME]._tcp.DOMAIN   https://HOST:PORT
@@ -12,7 +12,8 @@ use quorate_net::srv::{SrvResolver, service_name};
 use tokio::net::TcpStream;
 use tracing::{info, warn};
 
-/// Where the members are; what gateway and proxy say of `--discovery-srv` differs.
+/// The `--endpoints` flag, shared by the gateway and the gRPC proxy. Each defines `--discovery-srv`
+/// itself, because their help texts differ.
 pub(super) const ENDPOINTS: Flag = Flag::new(
     "endpoints",
     Kind::List,
@@ -32,10 +33,11 @@ pub(super) const INSECURE: Flag = Flag::new(
     "accept insecure SRV records",
 );
 
-/// How long a member that is tried may take.
+/// The timeout for the test connection to a discovered endpoint.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The members' URLs: those that DNS lists and may be used, or `--endpoints`.
+/// Returns the members' URLs: the usable endpoints from SRV discovery, or `--endpoints` if
+/// discovery is disabled or finds no usable endpoint.
 pub(super) async fn endpoints(values: &Arguments) -> Result<Vec<String>, String> {
     let domain = values.text("discovery-srv");
     if domain.is_empty() {
@@ -55,7 +57,8 @@ pub(super) async fn endpoints(values: &Arguments) -> Result<Vec<String>, String>
     Ok(usable)
 }
 
-/// What both services have.
+/// Returns the URLs from the domain's TLS and plaintext SRV records. Fails only if both lookups
+/// fail.
 async fn lookup_srv(
     resolver: &SrvResolver,
     domain: &str,
@@ -78,7 +81,8 @@ async fn lookup_srv(
     }
 }
 
-/// Those that are spoken to by TLS and take connections. Whose certificate they have is seen when they are used.
+/// Returns the `https` endpoints that accept a TCP connection. Their certificates are verified
+/// later, when the endpoints are used.
 async fn validate_endpoints(domain: &str, endpoints: Vec<String>) -> Vec<String> {
     let (mut usable, mut errors) = (Vec::new(), Vec::new());
     for endpoint in &endpoints {

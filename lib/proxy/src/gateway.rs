@@ -1,10 +1,10 @@
-//! `quorate gateway start`: carries the bytes of connections to members that take them.
+//! `quorate gateway start`: a TCP proxy that balances connections across members round-robin.
 //!
-//! Owns which member a connection goes to: one after the other, without those that took none lately. Never looks at
-//! what is carried, so TLS passes through.
+//! An endpoint that fails to accept a connection is skipped until a periodic probe succeeds. The
+//! gateway never inspects the traffic, so TLS passes through.
 //!
 //! ```text
-//!   client ─► accept ─► the next active endpoint ──refuses──► inactive, until a trial after --retry-delay succeeds
+//!   client ─► accept ─► next active endpoint ──fails──► inactive, probed every --retry-delay
 //! ```
 
 use std::io;
@@ -53,28 +53,29 @@ pub(super) const FLAGS: &[Flag] = &[
     ),
 ];
 
-/// The port of an endpoint that names none.
+/// The port for an endpoint that does not specify one.
 const DEFAULT_PORT: u16 = 2379;
-/// What `--retry-delay=0` means.
+/// The retry delay that is used when `--retry-delay` is zero.
 const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Where connections may go.
+/// A member endpoint to which the gateway can forward connections.
 #[derive(Debug)]
 struct Backend {
     address: String,
     is_inactive: AtomicBool,
 }
 
-/// All endpoints.
+/// The member endpoints, selected round-robin.
 #[derive(Debug)]
 struct BackendPool {
     all: Vec<Backend>,
-    /// The number of the next one; held during the search for an active one, so that none is skipped.
+    /// The index of the next endpoint to try. The lock is held while searching for an active
+    /// endpoint, so concurrent searches skip none.
     next_index: Mutex<usize>,
     retry_delay: Duration,
 }
 
-/// Runs until the process is ended.
+/// Runs the gateway until the process is terminated.
 pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     log::to_stderr(LogLevel::Info, arguments)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -97,7 +98,7 @@ pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String
     served.map_err(|error| format!("listen tcp {listen}: {error}"))
 }
 
-/// `host:port` of an endpoint, which may be a URL.
+/// Converts an endpoint, which may be a URL, to `host:port`.
 fn address(endpoint: &str) -> String {
     let bare = endpoint.split_once("://").map_or(endpoint, |(_, rest)| {
         rest.split(['/', '?', '#']).next().unwrap_or(rest)
@@ -112,7 +113,8 @@ fn address(endpoint: &str) -> String {
     }
 }
 
-/// Refuses a gateway that would be its own endpoint, and what cannot be resolved.
+/// Fails if an address cannot be resolved, if there are no endpoints, or if an endpoint resolves to
+/// the gateway's own listen address.
 fn validate_addresses(listen: &str, endpoints: &[String]) -> Result<(), String> {
     let (host, _) = listen
         .rsplit_once(':')
@@ -140,7 +142,8 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 
 async fn serve(listen: &str, pool: Arc<BackendPool>) -> io::Result<()> {
     let listener = listener::bind(listen)?;
-    // Each client also takes a connection to a member. Failing to open it would deactivate them all.
+    // Each client needs a second descriptor for its member connection. Running out of descriptors
+    // would deactivate every endpoint.
     let limit = ConnectionLimit::new("client", listener::client_descriptors() / 2);
     let endpoints: Vec<_> = pool.all.iter().map(|backend| &backend.address).collect();
     info!(endpoints = ?endpoints, "ready to proxy client requests");
@@ -156,14 +159,15 @@ async fn serve(listen: &str, pool: Arc<BackendPool>) -> io::Result<()> {
     }
 }
 
-/// Carries bytes both ways until both sides have ended. A client is let go if there is no endpoint for it.
+/// Copies bytes between the client and a member until both sides close. Closes the client's
+/// connection if no endpoint is available.
 async fn forward(mut client: Stream, pool: Arc<BackendPool>) {
     let Some(mut member) = pool.connect().await else {
         return;
     };
     let _ = client.set_nodelay(true);
     let _ = member.set_nodelay(true);
-    // One that breaks off ends both.
+    // An error on either connection closes both.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
 }
 
@@ -181,7 +185,8 @@ impl Backend {
 }
 
 impl BackendPool {
-    /// A connection to the next endpoint that takes one.
+    /// Connects to the next active endpoint, deactivating each endpoint that fails. Returns `None`
+    /// if no connection can be made.
     async fn connect(&self) -> Option<TcpStream> {
         while let Some(backend) = self.pick() {
             match TcpStream::connect(&backend.address).await {
@@ -199,7 +204,7 @@ impl BackendPool {
         None
     }
 
-    /// The next active one in turn.
+    /// Returns the next active endpoint in round-robin order.
     fn pick(&self) -> Option<&Backend> {
         let mut next_index = self
             .next_index
@@ -214,7 +219,8 @@ impl BackendPool {
             .find(|backend| backend.is_active())
     }
 
-    /// Tries the inactive ones each time the delay has passed.
+    /// Probes the inactive endpoints every `retry_delay`, and reactivates those that accept a
+    /// connection.
     async fn monitor(self: Arc<Self>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;

@@ -1,11 +1,12 @@
-//! The sub-commands that stand between clients and members: `quorate gateway start`, `quorate grpc-proxy start`.
+//! The proxy subcommands: the TCP gateway (`quorate gateway start`) and the gRPC proxy
+//! (`quorate grpc-proxy start`).
 //!
-//! Owns their command lines and their own processes' lives. Nothing here is part of a member: there is no data
-//! directory, no core and no consensus.
+//! Each runs as its own process, with its own flags. A proxy is not a cluster member: it stores no
+//! keys and takes no part in consensus.
 //!
 //! ```text
-//!   clients ─► gateway    (bytes, to any member that takes connections) ─► members
-//!   clients ─► grpc-proxy (calls; watches and renewals are shared)      ─► members
+//!   clients ─► gateway    (forwards TCP connections to any reachable member) ─► members
+//!   clients ─► grpc-proxy (forwards RPCs; coalesces watches and keep-alives) ─► members
 //! ```
 #![forbid(unsafe_code)]
 
@@ -15,7 +16,10 @@ mod grpc;
 mod listener;
 #[cfg(test)]
 #[path = "../../../server/tests/members/name_server.rs"]
-#[expect(dead_code, reason = "tests with real processes want more of it")]
+#[expect(
+    dead_code,
+    reason = "some helpers are used only by the integration tests"
+)]
 mod name_server;
 
 use std::io::Write as _;
@@ -24,7 +28,8 @@ use std::process::ExitCode;
 use quorate_daemon::log::print_last_message;
 use quorate_etcd_cli::cobra::{Arguments, CliSpec, Command, Parsed};
 
-/// Runs until the process is ended; all of its arguments come with those that were read.
+/// The entry point of a subcommand, which runs until the process is terminated. It receives the
+/// parsed flags and the raw command line.
 type Handler = fn(&Arguments, &[String]) -> Result<(), String>;
 
 static CLI: CliSpec<Handler> = CliSpec {
@@ -54,7 +59,8 @@ static CLI: CliSpec<Handler> = CliSpec {
     takes_beginnings: false,
 };
 
-/// Runs the sub-command that the arguments begin with, if there is one of that name.
+/// Runs the proxy subcommand named by `arguments[1]`. Returns `None` if that argument is not a
+/// proxy subcommand.
 pub fn run(arguments: &[String]) -> Option<ExitCode> {
     let name = arguments.get(1)?;
     if !CLI.root.has_subcommand(name) {
@@ -62,7 +68,7 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     }
     Some(match CLI.parse(&arguments[1..]) {
         Parsed::Help { about, usage } => {
-            // A reader that closes the pipe has read enough.
+            // Ignore write errors, such as a reader closing the pipe early.
             let _ = write!(std::io::stdout(), "{about}\n\n{usage}");
             ExitCode::SUCCESS
         }

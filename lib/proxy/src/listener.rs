@@ -1,11 +1,11 @@
-//! Listeners of the proxies, and how many connections they may accept.
+//! Binds the proxies' listeners, and derives their connection limits from the open file limit.
 
 use std::io;
 
 use quorate_daemon::open_files;
 use quorate_net::rt::{self, Bound, ListenOptions, Listener};
 
-/// Descriptors that clients cannot use: for connections to members, DNS and certificate files.
+/// The number of file descriptors reserved for member connections, DNS and certificate files.
 const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Listens on `host:port`.
@@ -13,7 +13,8 @@ pub(crate) fn bind(address: &str) -> io::Result<Listener> {
     Listener::adopt(Bound::Tcp(rt::listen(address, ListenOptions::default())?))
 }
 
-/// Raises the limit on open files and returns the descriptors that clients may use.
+/// Raises the open file limit, and returns the number of descriptors available for client
+/// connections.
 pub(crate) fn client_descriptors() -> usize {
     let available = open_files::raise_limit().saturating_sub(open_files::count());
     available - RESERVED_DESCRIPTORS.min(available / 2)

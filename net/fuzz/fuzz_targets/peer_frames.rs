@@ -1,4 +1,8 @@
-//! `cargo +nightly fuzz run peer_frames fuzz/corpus/peer_frames fuzz/seeds/peer_frames`: see `targets.rs`.
+//! libFuzzer entry point for `peer_frames` in `targets.rs`. Run it with:
+//!
+//! ```text
+//! cargo +nightly fuzz run peer_frames fuzz/corpus/peer_frames fuzz/seeds/peer_frames
+//! ```
 #![no_main]
 
 #[path = "../targets.rs"]

@@ -1,8 +1,9 @@
-//! Servers that do not want a client, and say so instead of their first word.
+//! Records the TLS alert with which a server rejects a client after the handshake.
 //!
-//! Since TLS 1.3 a server looks at a client's certificate when the client takes the handshake for done, and has sent its
-//! first call. The HTTP/2 library then tells of a connection that was closed, and nothing else; so the reason is kept
-//! here. A call refused like this was not processed: it can be made again.
+//! In TLS 1.3, the client considers the handshake complete and sends its first call before the
+//! server has verified the client certificate. The HTTP/2 library reports a rejection only as a
+//! closed connection, so this module saves the reason. The server did not execute a call that
+//! failed this way, so the call can be retried.
 
 use std::io;
 use std::pin::Pin;
@@ -13,10 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::security::TlsRejection;
 use crate::tls;
 
-/// A connection by TLS.
+/// Wraps a TLS stream and records the alert if the first read fails with one.
 pub(super) struct AlertRecorder<S> {
     stream: S,
-    /// As long as the server has said nothing.
+    /// Receives the alert. `None` once the first read has completed.
     rejection: Option<TlsRejection>,
 }
 

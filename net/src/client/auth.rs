@@ -1,4 +1,4 @@
-//! The calls about users, roles and permissions: those that only look are repeated like reads, the others never.
+//! Client methods for users, roles and permissions. Only the read-only calls are retried.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -23,36 +23,36 @@ macro_rules! calls {
 }
 
 calls! {
-    /// Switches auth on. There must be a user `root` with the role `root`.
+    /// Enables authentication. Requires a user `root` with the role `root`.
     AtMostOnce auth_enable(AuthEnableRequest) -> AuthEnableResponse;
-    /// Switches auth off.
+    /// Disables authentication.
     AtMostOnce auth_disable(AuthDisableRequest) -> AuthDisableResponse;
-    /// Whether auth is on, and its revision.
+    /// Returns whether authentication is enabled, and the auth revision.
     Idempotent auth_status(AuthStatusRequest) -> AuthStatusResponse;
-    /// Makes a user.
+    /// Creates a user.
     AtMostOnce user_add(AuthUserAddRequest) -> AuthUserAddResponse;
-    /// The roles of a user.
+    /// Returns the roles of a user.
     Idempotent user_get(AuthUserGetRequest) -> AuthUserGetResponse;
-    /// The names of all users.
+    /// Lists the names of all users.
     Idempotent user_list(AuthUserListRequest) -> AuthUserListResponse;
     /// Deletes a user.
     AtMostOnce user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
-    /// Gives a user another password.
+    /// Changes a user's password.
     AtMostOnce user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
-    /// Gives a user a role.
+    /// Grants a role to a user.
     AtMostOnce user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     AtMostOnce user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
-    /// Makes a role.
+    /// Creates a role.
     AtMostOnce role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
-    /// The permissions of a role.
+    /// Returns the permissions of a role.
     Idempotent role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
-    /// The names of all roles.
+    /// Lists the names of all roles.
     Idempotent role_list(AuthRoleListRequest) -> AuthRoleListResponse;
     /// Deletes a role.
     AtMostOnce role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
-    /// Gives a role a permission.
+    /// Grants a permission to a role.
     AtMostOnce role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
-    /// Takes a permission from a role.
+    /// Revokes a permission from a role.
     AtMostOnce role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
 }

@@ -1,7 +1,7 @@
-//! Locks and elections, by the server's own services.
+//! Client methods for the server's lock and election services.
 //!
-//! A place in a queue belongs to a lease: a repeated call with the same one keeps its place, so that these calls go on
-//! with other members when theirs is lost.
+//! A waiter's queue position is tied to its lease, so a retry with the same lease keeps the
+//! position. These calls can therefore safely fail over to another member.
 
 use bytes::Bytes;
 use quorate_proto::v3electionpb::{self, LeaderKey};
@@ -13,7 +13,7 @@ use crate::grpc::v3electionpb::election_client::ElectionClient;
 use crate::grpc::v3lockpb::lock_client::LockClient;
 
 impl Client {
-    /// Waits until this lease holds the lock of a name; the answer has the key by which it does.
+    /// Waits until `lease` holds the lock `name`. The response contains the key that owns the lock.
     pub async fn lock(
         &self,
         name: Bytes,
@@ -27,7 +27,7 @@ impl Client {
         .await
     }
 
-    /// Gives a lock back.
+    /// Releases the lock that `key` owns.
     pub async fn unlock(&self, key: Bytes) -> Result<v3lockpb::UnlockResponse, ClientError> {
         let request = v3lockpb::UnlockRequest { key };
         self.call(RetryPolicy::Idempotent, |channel| {
@@ -37,7 +37,7 @@ impl Client {
         .await
     }
 
-    /// Waits until this lease holds the office of a name, with a value that others see.
+    /// Waits until `lease` wins the election `name`. Observers see `value` as the leader's value.
     pub async fn campaign(
         &self,
         name: Bytes,
@@ -52,7 +52,7 @@ impl Client {
         .await
     }
 
-    /// Leaves an office.
+    /// Resigns leadership of an election.
     pub async fn resign(
         &self,
         leader: LeaderKey,
@@ -67,7 +67,8 @@ impl Client {
         .await
     }
 
-    /// The leader of an election, now and from now on, as long as the member lives.
+    /// Streams the current leader of an election and every later change. The stream does not fail
+    /// over if its member goes down.
     pub async fn observe(
         &self,
         name: Bytes,

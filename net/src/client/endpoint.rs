@@ -1,4 +1,7 @@
-//! Where a server is: `host:port`, `http://host:port`, `https://host:port`, `unix:///path`, `unixs:///path`.
+//! Client endpoints: parses a server address and connects to it over TCP or a Unix socket.
+//!
+//! The accepted forms are `host:port`, `http://host:port`, `https://host:port`, `unix:///path` and
+//! `unixs:///path`.
 
 use std::fmt;
 use std::io;
@@ -15,47 +18,48 @@ use super::security::{BoxedStream, Security, TlsPolicy, TlsRejection};
 use super::target::{self, Target};
 use crate::rt::{Executor, Stream, TcpStream};
 
-/// A connection is not tested more often, whatever is asked for. etcd's members take a client that tests every other
-/// second for an attacker and end the connection, and with it a call that waits for a lock; Go's clients have the same
-/// bound.
+/// Lower bound on the keepalive ping interval, as in Go's gRPC client. etcd treats frequent pings
+/// as abuse and closes the connection, which would fail a call that is waiting for a lock.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// How long an answer may take by default.
+/// Timeout for a keepalive ping if the configured timeout is zero.
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One server's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// As the user gave it; shown in output.
+    /// The endpoint as the user wrote it, for display.
     text: String,
     target: Target,
     tls_policy: TlsPolicy,
 }
 
-/// Why an endpoint is not one, or cannot be reached.
+/// Error from parsing an endpoint or connecting to it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndpointError {
-    /// The text is not an endpoint.
+    /// The text is not a valid endpoint.
     #[error("endpoint {text:?}: {expected}")]
     Malformed {
-        /// What was given.
+        /// The text that failed to parse.
         text: String,
-        /// What was expected.
+        /// Description of the expected format.
         expected: &'static str,
     },
-    /// The endpoint does not answer.
+    /// Connecting to the endpoint failed.
     #[error("failed to connect to {endpoint}: {reason}")]
     Unreachable {
-        /// The endpoint.
+        /// The endpoint as the user wrote it.
         endpoint: String,
-        /// What went wrong.
+        /// The cause of the failure.
         reason: String,
     },
 }
 
 impl Default for Endpoint {
     fn default() -> Self {
-        "127.0.0.1:2379".parse().expect("a legal endpoint")
+        "127.0.0.1:2379"
+            .parse()
+            .expect("the default endpoint is valid")
     }
 }
 
@@ -82,7 +86,7 @@ impl FromStr for Endpoint {
     }
 }
 
-/// A connection in use.
+/// An established gRPC connection to one endpoint.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub(super) channel: Channel,
@@ -90,7 +94,7 @@ pub(super) struct Connection {
 }
 
 impl Endpoint {
-    /// Makes a connection; one in use is tested as `keep_alive` says: how often, and how long an answer may take.
+    /// Connects to the endpoint. `keep_alive` is the interval and timeout of HTTP/2 pings.
     pub(super) async fn connect(
         &self,
         timeout: Duration,
@@ -99,7 +103,8 @@ impl Endpoint {
     ) -> Result<Connection, EndpointError> {
         let authority = self.target.authority();
         let unreachable = |reason| self.unreachable(reason);
-        // The scheme of the channel is that of tonic's own TLS; what requests say is the origin's.
+        // The channel URI always uses `http`, because `https` would select tonic's own TLS. The
+        // origin sets the scheme that requests carry.
         let scheme = if security.is_tls(self.tls_policy) {
             "https"
         } else {
@@ -121,11 +126,12 @@ impl Endpoint {
                 }),
             _ => endpoint,
         };
-        // Not tonic's own connector and time limit, which know tokio only.
+        // Use a custom connector and timeout, because tonic's do not work under madsim.
         let (target, tls_policy, security) =
             (self.target.clone(), self.tls_policy, security.clone());
         let rejection = TlsRejection::default();
-        // Of later connections it says nothing: the calls of this one may have been heard.
+        // Record a TLS rejection only for the first connection. Once tonic has reconnected, a
+        // failed call may have reached the server over an earlier connection.
         let mut first = Some(rejection.clone());
         let connector = tower::service_fn(move |_| {
             let (target, security) = (target.clone(), security.clone());
@@ -147,7 +153,7 @@ impl Endpoint {
         Ok(Connection { channel, rejection })
     }
 
-    /// Reads a page that the server shows beside its calls.
+    /// Sends an HTTP `GET` for `path` over a new connection and returns the response body.
     #[cfg(not(madsim))]
     pub(super) async fn http_get(
         &self,
@@ -165,7 +171,8 @@ impl Endpoint {
             .map_err(|reason| self.unreachable(reason))
     }
 
-    /// Why a call was not heard there, if the server did not want the client.
+    /// Returns an error if the server rejected `connection` with a TLS alert, in which case it
+    /// executed none of the connection's calls.
     pub(super) fn rejection(&self, connection: &Connection) -> Option<EndpointError> {
         let reason = connection.rejection.reason()?;
         Some(self.unreachable(reason))
@@ -197,11 +204,11 @@ impl Target {
         }
     }
 
-    /// The one place that opens a client's connection.
+    /// Opens the socket. All client connections are created here.
     async fn open(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(address) => {
-                // The resolver knows zones such as `fe80::1%eth0` only without the brackets.
+                // The resolver accepts an IPv6 zone such as `fe80::1%eth0` only without brackets.
                 let address = match address.contains('%') {
                     true => address.replace(['[', ']'], ""),
                     false => address.clone(),
@@ -223,7 +230,7 @@ impl Target {
         }
     }
 
-    /// What requests call the server.
+    /// Returns the `:authority` or `Host` value for requests.
     fn authority(&self) -> &str {
         match self {
             Self::Tcp(address) => address,
@@ -231,11 +238,11 @@ impl Target {
         }
     }
 
-    /// Whose certificate is expected there.
+    /// Returns the host name that the server's certificate must match.
     fn host(&self) -> &str {
         let authority = match self {
             Self::Tcp(address) => address,
-            // As in etcd, what follows the last slash.
+            // As in etcd, a socket's file name serves as its host name.
             Self::Unix(path) => path.rsplit('/').next().unwrap_or_default(),
         };
         authority
@@ -244,7 +251,7 @@ impl Target {
     }
 }
 
-/// tonic wraps the operating system's words several times.
+/// Returns the message of the innermost error, because tonic wraps OS errors in several layers.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -279,7 +286,7 @@ mod tests {
         let name = unique.path().display();
         let _listener = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
         let endpoint: Endpoint = format!("unix:@{name}").parse().unwrap();
-        endpoint.target.open().await.expect("it connects");
+        endpoint.target.open().await.unwrap();
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What a call can end with.
+//! Client errors, and the rules for which of them are retryable.
 
 use std::error::Error as _;
 
@@ -6,22 +6,22 @@ use tonic::{Code, Status};
 
 use super::endpoint::EndpointError;
 
-/// Why a call has no answer.
+/// Error from a client call.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// There is no endpoint to ask.
+    /// The configuration lists no endpoints.
     #[error("no endpoints")]
     NoEndpoints,
-    /// The token has characters that a header cannot carry.
+    /// The auth token contains characters that are invalid in a header.
     #[error("the token is not printable ASCII")]
     Token,
-    /// No connection: nothing was sent.
+    /// Connecting failed, so the call was not executed.
     #[error(transparent)]
     Connect(EndpointError),
-    /// The server's answer, or the end of the connection. The call may have been carried out.
+    /// The server returned an error, or the connection broke. The call may have been executed.
     #[error("{}", .0.message())]
     Status(Box<Status>),
-    /// The time was over. The call may have been carried out.
+    /// The call timed out. It may have been executed.
     #[error("context deadline exceeded")]
     Deadline,
 }
@@ -32,8 +32,8 @@ impl From<Status> for ClientError {
     }
 }
 
-/// A connection that breaks is `Unavailable` to Go's clients, however it breaks. tonic has `Unknown` for some ways, such as
-/// a server that restarts between two calls by TLS.
+/// Maps every transport error to `Unavailable`, as Go's gRPC client does. tonic reports some as
+/// `Unknown`, for example when a TLS server restarts between two calls.
 pub(super) fn normalize_status(status: Status) -> Status {
     let source = status.source();
     let is_broken = source.is_some_and(|source| source.is::<tonic::transport::Error>());
@@ -44,7 +44,7 @@ pub(super) fn normalize_status(status: Status) -> Status {
 }
 
 impl ClientError {
-    /// Whether the same call may be sent again.
+    /// Returns whether the call that failed with this error may be retried.
     pub(super) fn is_retryable(&self, is_idempotent: bool) -> bool {
         match self {
             Self::Connect(_) => true,
@@ -53,7 +53,7 @@ impl ClientError {
         }
     }
 
-    /// The gRPC code, as Go's client would have it.
+    /// Returns the gRPC status code that etcd's Go client would report.
     pub fn code(&self) -> Code {
         match self {
             Self::Status(status) => status.code(),
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::grpc::etcdserverpb::kv_client::KvClient;
 
-    /// A connection whose other end is gone, which only a write notices.
+    /// A stream whose peer is gone: writes fail, and reads never complete.
     struct BrokenStream;
 
     impl AsyncRead for BrokenStream {
@@ -115,7 +115,7 @@ mod tests {
         let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
         let mut kv = KvClient::new(channel);
         let call = kv.range(pb::RangeRequest::default()).await;
-        let status = normalize_status(call.expect_err("nobody is there"));
+        let status = normalize_status(call.unwrap_err());
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     }
 
@@ -126,7 +126,7 @@ mod tests {
         assert!(status(Code::Unavailable).is_retryable(true));
         assert!(
             !status(Code::Unknown).is_retryable(true),
-            "an answer is an answer"
+            "only Unavailable is retried"
         );
         assert!(!ClientError::Deadline.is_retryable(true));
     }

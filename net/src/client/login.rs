@@ -1,7 +1,8 @@
-//! Users: a name and a password are traded for a token, which all calls carry.
+//! Password authentication: exchanges a user name and password for a token that every call carries.
 //!
-//! Tokens end: with time, with the member that gave them, and when users or roles change. A call whose token is refused
-//! has done nothing, so the client logs in again and repeats it, even a write.
+//! A token becomes invalid when it expires, when the member that issued it exits, or when users or
+//! roles change. A call with a rejected token was not executed, so the client logs in again and
+//! retries it, even if it is a write.
 
 use std::fmt;
 use std::sync::PoisonError;
@@ -13,17 +14,17 @@ use tonic::metadata::{Ascii, MetadataValue};
 use super::{Client, ClientError, RetryPolicy};
 use crate::grpc::etcdserverpb::auth_client::AuthClient;
 
-/// etcd's words for members that know no users.
+/// etcd's error message when authentication is disabled.
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
-/// Those for calls that another token may help; the last one is for calls without any.
+/// etcd's error messages that a new token may fix. The last is for a call without a token.
 const TOKEN_ERRORS: [&str; 3] = [
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
     "etcdserver: user name is empty",
 ];
 
-/// The user that a client is to members with auth.
+/// Credentials for a cluster with authentication enabled.
 #[derive(Clone)]
 pub struct User {
     /// The user's name.
@@ -39,9 +40,10 @@ impl fmt::Debug for User {
 }
 
 impl Client {
-    /// Gets a token for the user of the configuration within the time for a connection. Does nothing if there is none,
-    /// or if members have no auth. Calls do this by themselves when they must; an explicit call shows
-    /// errors early.
+    /// Obtains a token for the configured user, within the dial timeout. Does nothing if no user is
+    /// configured or authentication is disabled.
+    ///
+    /// Calls log in automatically when needed; logging in explicitly reports errors earlier.
     pub async fn log_in(&self) -> Result<(), ClientError> {
         let Some(User { name, password }) = self.config.user.clone() else {
             return Ok(());
@@ -73,9 +75,9 @@ impl Client {
         token.clone()
     }
 
-    /// Whether what was refused with these words may succeed after a login.
+    /// Returns whether a call that failed with this error message may succeed after logging in.
     pub(super) fn needs_login(&self, error: &str) -> bool {
-        // Of a watch there is the code, too.
+        // Match the suffix, because a watch's cancel reason starts with the gRPC code.
         let is_token_error = |message: &&str| error.ends_with(*message);
         self.config.user.is_some() && TOKEN_ERRORS.iter().any(is_token_error)
     }

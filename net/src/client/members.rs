@@ -1,4 +1,4 @@
-//! Calls that change the members of the cluster. None is repeated: a server may have carried it out.
+//! Client methods for membership changes. A change that may have reached a server is never retried.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -6,7 +6,7 @@ use super::{Client, ClientError, RetryPolicy};
 use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
 
 impl Client {
-    /// Adds a voter or a learner that will have these peer URLs.
+    /// Adds a voter or a learner with the given peer URLs.
     pub async fn member_add(
         &self,
         peer_urls: Vec<String>,
@@ -23,7 +23,7 @@ impl Client {
         .await
     }
 
-    /// Removes a member for ever.
+    /// Permanently removes a member.
     pub async fn member_remove(&self, id: u64) -> Result<pb::MemberRemoveResponse, ClientError> {
         self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::MemberRemoveRequest { id });
@@ -32,7 +32,7 @@ impl Client {
         .await
     }
 
-    /// Gives a member other peer URLs.
+    /// Replaces a member's peer URLs.
     pub async fn member_update(
         &self,
         id: u64,
@@ -46,7 +46,7 @@ impl Client {
         .await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     pub async fn member_promote(&self, id: u64) -> Result<pb::MemberPromoteResponse, ClientError> {
         self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::MemberPromoteRequest { id });

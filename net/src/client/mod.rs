@@ -1,14 +1,15 @@
-//! A client of the whole API: several endpoints, failover, and the retry rules of etcd's own client.
+//! Client for the full etcd v3 API, with endpoint failover and the retry rules of etcd's Go client.
 //!
 //! ```text
-//!   request ─► the endpoint in use ──ok──► answer
+//!   request ─► current endpoint ──ok──► response
 //!                  │ cannot connect, or (reads only) Unavailable
-//!                  └──► the next endpoint, until the deadline
+//!                  └──► next endpoint, until the deadline
 //! ```
 //!
-//! The rule that matters: **a write that may have reached a server is never sent again.** It is retried only if no
-//! connection could be made, so that nothing was sent, or if its token was refused, so that nothing was done (`login.rs`). A read is repeated as long as servers answer `Unavailable`.
-//! Streams (watch, keep-alive) are opened on one endpoint and belong to their caller.
+//! **A write that may have reached a server is never sent again.** A write is retried only if
+//! connecting failed, or if the server rejected its auth token and so did not execute it
+//! (`login.rs`). A read is retried for as long as servers return `Unavailable`. Streams (watch,
+//! keep-alive) are opened on one endpoint, and the caller handles their failures.
 
 #[cfg(not(madsim))]
 mod alert;
@@ -46,30 +47,31 @@ use crate::grpc::etcdserverpb::lease_client::LeaseClient;
 use crate::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::grpc::etcdserverpb::watch_client::WatchClient;
 
-/// Between two attempts when every endpoint was tried; etcd's value.
+/// Delay before retrying after every endpoint has failed. Same as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// How to reach a cluster.
+/// Client configuration: endpoints, timeouts, size limits and credentials.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// `host:port`, `http://host:port`, `https://host:port`, `unix:///path` or `unixs:///path`; tried in order.
+    /// `host:port`, `http://host:port`, `https://host:port`, `unix:///path` or `unixs:///path`;
+    /// tried in order.
     pub endpoints: Vec<Endpoint>,
-    /// For making one connection.
+    /// Timeout for establishing one connection.
     pub dial_timeout: Duration,
-    /// For one call with all its retries; `None` waits for ever.
+    /// Timeout for one call, including its retries. `None` waits indefinitely.
     pub call_timeout: Option<Duration>,
-    /// How often a connection in use is tested, every ten seconds at most, and how long an answer may take; `None` and an
-    /// interval of zero never test.
+    /// Interval and timeout of HTTP/2 keepalive pings. Intervals below 10 seconds are raised to 10
+    /// seconds. `None` or a zero interval disables pings.
     pub keep_alive: Option<(Duration, Duration)>,
-    /// The largest request in bytes that is sent.
+    /// Maximum size of a request, in bytes.
     pub request_bytes_max: usize,
-    /// The largest answer in bytes that is accepted; etcd's clients take anything.
+    /// Maximum size of a response, in bytes. etcd's clients accept any size.
     pub response_bytes_max: usize,
-    /// The user, for members with auth.
+    /// Credentials, for clusters with authentication enabled.
     pub user: Option<User>,
-    /// Sent as `token` metadata; a login replaces it.
+    /// Initial auth token, sent as `token` metadata. Logging in replaces it.
     pub token: Option<String>,
-    /// For endpoints that are spoken to by TLS.
+    /// TLS settings for the endpoints that use TLS.
     pub security: Security,
 }
 
@@ -89,27 +91,27 @@ impl Default for Config {
     }
 }
 
-/// Whether a call may be sent again although a server may have carried it out.
+/// Whether a call may be retried when a server may already have executed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RetryPolicy {
-    /// It changes nothing.
+    /// Executing the call twice is harmless.
     Idempotent,
-    /// It must happen at most once.
+    /// The call must not be executed twice.
     AtMostOnce,
 }
 
-/// A client; cheap calls may run at the same time.
+/// An etcd v3 client. Calls may run concurrently.
 #[derive(Debug)]
 pub struct Client {
     config: Config,
     token: RwLock<Option<MetadataValue<Ascii>>>,
     connections: Vec<tokio::sync::Mutex<Option<Connection>>>,
-    /// The endpoint in use.
+    /// Index of the current endpoint, modulo the number of endpoints.
     current: AtomicUsize,
 }
 
 impl Client {
-    /// A client that connects when it is first used.
+    /// Creates a client that connects lazily, on first use.
     pub fn new(config: Config) -> Result<Self, ClientError> {
         if config.endpoints.is_empty() {
             return Err(ClientError::NoEndpoints);
@@ -129,17 +131,18 @@ impl Client {
         })
     }
 
-    /// The endpoints, in order.
+    /// Returns the configured endpoints, in order.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.config.endpoints
     }
 
-    /// A client of one of this client's endpoints alone, or of another one, with the same settings.
+    /// Returns a new client with the same settings that uses only `endpoint`.
     pub fn with_endpoint(&self, endpoint: Endpoint) -> Result<Self, ClientError> {
         self.with_endpoints(vec![endpoint])
     }
 
-    /// A client of other endpoints, with the same settings and no connections yet.
+    /// Returns a new client with the same settings and token that uses `endpoints`. Connections are
+    /// not shared.
     pub fn with_endpoints(&self, endpoints: Vec<Endpoint>) -> Result<Self, ClientError> {
         let client = Self::new(Config {
             endpoints,
@@ -149,7 +152,7 @@ impl Client {
         Ok(client)
     }
 
-    /// The connection of an endpoint, made if there is none.
+    /// Returns the cached connection to the endpoint at `index`, connecting if there is none.
     async fn connection(&self, index: usize) -> Result<Connection, EndpointError> {
         let mut connection = self.connections[index].lock().await;
         if let Some(connection) = &*connection {
@@ -166,7 +169,7 @@ impl Client {
         Ok(new_connection)
     }
 
-    /// Makes a call, and once more after a login if its token is refused.
+    /// Makes a call. If the server rejects the auth token, logs in and retries once.
     async fn call<T, F>(
         &self,
         policy: RetryPolicy,
@@ -186,7 +189,8 @@ impl Client {
         }
     }
 
-    /// Makes a call on the endpoint in use, going on to others as the rules allow.
+    /// Makes a call on the current endpoint, and fails over to the others as far as `policy`
+    /// allows.
     async fn call_with_failover<T, F>(
         &self,
         deadline: Option<Instant>,
@@ -202,7 +206,8 @@ impl Client {
                 let index = self.current.load(Ordering::Relaxed) % self.config.endpoints.len();
                 let sent = AtomicBool::new(false);
                 match with_deadline(deadline, self.attempt(index, &sent, call)).await {
-                    // What an earlier attempt ended with says nothing of one that was sent.
+                    // The request was sent, so an earlier attempt's error must not be returned: it
+                    // could imply that the call was not executed.
                     None if sent.into_inner() => return Err(ClientError::Deadline),
                     None => return Err(last_error.unwrap_or(ClientError::Deadline)),
                     Some(Ok(response)) => return Ok(response.into_inner()),
@@ -240,7 +245,7 @@ impl Client {
         };
         let rejection = self.config.endpoints[index].rejection(&connection);
         if rejection.is_some() || error.code() == Code::Unavailable {
-            // The connection may be gone; the next use makes a new one.
+            // The connection may be broken, so reconnect on next use.
             *self.connections[index].lock().await = None;
         }
         Err(rejection.map_or_else(|| error.into(), ClientError::Connect))
@@ -254,7 +259,8 @@ impl Client {
         request
     }
 
-    /// As [`Client::request`], refused by a member that knows no leader.
+    /// Builds a request with etcd's `hasleader` metadata, which makes a member without a leader
+    /// reject it.
     fn request_with_leader<T>(&self, message: T) -> Request<T> {
         let mut request = self.request(message);
         request
@@ -269,7 +275,7 @@ impl Client {
             .max_encoding_message_size(self.config.request_bytes_max)
     }
 
-    /// Reads keys.
+    /// Reads a key or a range of keys.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, ClientError> {
         self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
@@ -278,7 +284,7 @@ impl Client {
         .await
     }
 
-    /// Reads keys with the streamed call, and puts the pieces together.
+    /// Reads a range with the streaming RPC and merges the chunks into one response.
     pub async fn range_stream(
         &self,
         request: pb::RangeRequest,
@@ -322,7 +328,7 @@ impl Client {
         .await
     }
 
-    /// Carries out a transaction. One that only reads is repeated like a read.
+    /// Executes a transaction. A read-only transaction is retried like a read.
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
         let is_range = |operation: &pb::RequestOp| {
             matches!(
@@ -343,7 +349,7 @@ impl Client {
         .await
     }
 
-    /// Compacts the history.
+    /// Compacts the key history up to a revision.
     pub async fn compact(
         &self,
         request: pb::CompactionRequest,
@@ -367,7 +373,7 @@ impl Client {
         .await
     }
 
-    /// Ends a lease.
+    /// Revokes a lease.
     pub async fn lease_revoke(
         &self,
         request: pb::LeaseRevokeRequest,
@@ -379,7 +385,7 @@ impl Client {
         .await
     }
 
-    /// What is left of a lease.
+    /// Returns the remaining TTL of a lease.
     pub async fn lease_time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
@@ -391,7 +397,7 @@ impl Client {
         .await
     }
 
-    /// All leases.
+    /// Lists all leases.
     pub async fn lease_leases(&self) -> Result<pb::LeaseLeasesResponse, ClientError> {
         self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::LeaseLeasesRequest {});
@@ -400,7 +406,7 @@ impl Client {
         .await
     }
 
-    /// Opens a keep-alive stream: one answer for each request, in order.
+    /// Opens a lease keep-alive stream, which yields one response per request, in order.
     pub async fn lease_keep_alive(
         &self,
         requests: tokio::sync::mpsc::Receiver<pb::LeaseKeepAliveRequest>,
@@ -414,7 +420,7 @@ impl Client {
             .map_err(ClientError::from)
     }
 
-    /// Opens a watch stream, which ends when its member loses the leader.
+    /// Opens a watch stream. The stream fails if the serving member loses its leader.
     pub async fn watch(
         &self,
         requests: tokio::sync::mpsc::Receiver<pb::WatchRequest>,
@@ -430,7 +436,7 @@ impl Client {
             .map_err(ClientError::from)
     }
 
-    /// The members of the cluster.
+    /// Lists the members of the cluster.
     pub async fn member_list(
         &self,
         linearizable: bool,
@@ -442,7 +448,7 @@ impl Client {
         .await
     }
 
-    /// What the member of the endpoint in use says of itself.
+    /// Returns the status of the member at the current endpoint.
     pub async fn status(&self) -> Result<pb::StatusResponse, ClientError> {
         self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::StatusRequest {});
@@ -451,7 +457,7 @@ impl Client {
         .await
     }
 
-    /// The hash of the history up to a revision; 0 is the present one.
+    /// Returns the hash of the key history up to `revision`. Zero means the current revision.
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, ClientError> {
         self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::HashKvRequest { revision });
@@ -460,7 +466,8 @@ impl Client {
         .await
     }
 
-    /// The whole state of the member of the endpoint in use: blobs of its image, then their digest.
+    /// Streams a snapshot from the member at the current endpoint: the database in chunks, followed
+    /// by its digest.
     pub async fn snapshot(&self) -> Result<Streaming<pb::SnapshotResponse>, ClientError> {
         self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::SnapshotRequest {});
@@ -478,7 +485,7 @@ impl Client {
         .await
     }
 
-    /// Has the member of the endpoint in use give back unused space.
+    /// Defragments the member at the current endpoint, releasing unused space.
     pub async fn defragment(&self) -> Result<pb::DefragmentResponse, ClientError> {
         self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::DefragmentRequest {});
@@ -487,7 +494,7 @@ impl Client {
         .await
     }
 
-    /// Looks whether the cluster can go to an earlier version, begins it or ends it.
+    /// Validates, enables or cancels a downgrade of the cluster version.
     pub async fn downgrade(
         &self,
         request: pb::DowngradeRequest,
@@ -499,7 +506,7 @@ impl Client {
         .await
     }
 
-    /// Asks the member of the endpoint in use, which must lead, to hand over to another one.
+    /// Transfers leadership to `target_id`. The member at the current endpoint must be the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<pb::MoveLeaderResponse, ClientError> {
         self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::MoveLeaderRequest { target_id });
@@ -508,13 +515,14 @@ impl Client {
         .await
     }
 
-    /// The metrics of the server at the first endpoint, as Prometheus reads them.
+    /// Fetches the first endpoint's metrics, in the Prometheus text format.
     #[cfg(not(madsim))]
     pub async fn metrics(&self) -> Result<String, ClientError> {
         self.http_get("/metrics").await
     }
 
-    /// What the server at the first endpoint shows at a path beside its calls; also that there is no such page.
+    /// Sends an HTTP `GET` for `path` to the first endpoint. Returns the response body regardless
+    /// of the status code.
     #[cfg(not(madsim))]
     pub async fn http_get(&self, path: &str) -> Result<String, ClientError> {
         let timeout = self.config.call_timeout;
@@ -527,13 +535,14 @@ impl Client {
         }
     }
 
-    /// A connection to the first endpoint that takes one.
+    /// Returns a channel to the first reachable endpoint, starting at the current one.
     async fn any_connection(&self) -> Result<Channel, ClientError> {
         self.channel().await.map(|(_, channel)| channel)
     }
 
-    /// The connection in use, or one to the first endpoint that takes one, for calls that are not made here; and the
-    /// endpoint's number for [`Client::give_up`]. Retries are the business of the caller.
+    /// Returns a channel for custom RPCs to the first reachable endpoint, starting at the current
+    /// one. Also returns the endpoint's index, for [`Client::discard_connection`]. The caller
+    /// handles retries.
     pub async fn channel(&self) -> Result<(usize, Channel), ClientError> {
         let mut last_error = None;
         for _ in 0..self.config.endpoints.len() {
@@ -550,23 +559,24 @@ impl Client {
         Err(last_error.map_or(ClientError::NoEndpoints, ClientError::Connect))
     }
 
-    /// The next call goes to the next endpoint, though nothing is wrong with the connection to this one.
+    /// Switches to the next endpoint for later calls, without closing the current connection.
     pub fn rotate_endpoint(&self) {
         self.current.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The connection to an endpoint is of no use: the next call goes to the next endpoint, over a new one.
+    /// Drops the connection to the endpoint at `index`. If that is the current endpoint, switches
+    /// to the next one.
     pub async fn discard_connection(&self, index: usize) {
         *self.connections[index].lock().await = None;
         let (count, order) = (self.config.endpoints.len(), Ordering::Relaxed);
-        // Another call may have moved on already.
+        // A concurrent call may already have switched endpoints.
         let _ = self.current.fetch_update(order, order, |current| {
             (current % count == index).then_some((index + 1) % count)
         });
     }
 }
 
-/// The future's output, or `None` when the deadline comes first.
+/// Awaits `future`. Returns `None` if the deadline passes first.
 async fn with_deadline<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => crate::rt::timeout_at(deadline, future).await.ok(),

@@ -1,10 +1,11 @@
-//! Whether a server is spoken to by TLS, and with which settings: etcd's rules.
+//! Decides whether a client connection uses TLS, following etcd's rules, and performs the
+//! handshake.
 //!
 //! ```text
-//!   https://, unixs://    TLS, with the system's authorities unless settings are given
-//!   http://               plain text, whatever is given
-//!   unix://               TLS if settings are given, unless the socket does not speak TLS
-//!   host:port             TLS if settings are given
+//!   https://, unixs://    TLS; trusts the system's CAs unless TLS settings are given
+//!   http://               plaintext, even if TLS settings are given
+//!   unix://               TLS if TLS settings are given and the server supports TLS
+//!   host:port             TLS if TLS settings are given
 //! ```
 
 use std::fmt;
@@ -21,29 +22,29 @@ pub use self::real::Security;
 #[cfg(madsim)]
 pub use self::simulated::Security;
 
-/// What an endpoint's scheme says.
+/// The TLS requirement that an endpoint's scheme implies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TlsPolicy {
-    /// It must be TLS.
+    /// Always use TLS.
     Required,
-    /// It must not.
+    /// Never use TLS.
     Disabled,
-    /// As settings say.
+    /// Use TLS if the client has TLS settings.
     IfConfigured,
-    /// As [`Wish::Any`], but plaintext if the server does not speak TLS. This is for Unix sockets
-    /// only, where no network attacker can force the downgrade.
+    /// Like [`TlsPolicy::IfConfigured`], but falls back to plaintext if the server does not support
+    /// TLS. This is for Unix sockets only, where no network attacker can force the downgrade.
     IfSupported,
 }
 
-/// What carries the bytes of a connection.
+/// A bidirectional byte stream.
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 
-/// A connection that is ready for HTTP/2.
+/// A plaintext or TLS connection that is ready for HTTP.
 pub(super) type BoxedStream = Pin<Box<dyn Duplex>>;
 
-/// Why a server did not want this client, if it did not; see `heard.rs`.
+/// Shared slot for the reason why a server rejected this client with a TLS alert. See `alert.rs`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TlsRejection(Arc<OnceLock<String>>);
 
@@ -64,24 +65,25 @@ mod real {
     use super::*;
     use crate::tls::{self, ClientTls, TlsError, TlsInfo};
 
-    /// What gRPC is called in a handshake.
+    /// ALPN protocol ID for gRPC.
     const ALPN_HTTP2: &str = "h2";
-    /// What pages are read by.
+    /// ALPN protocol ID for HTTP endpoints such as `/metrics`.
     const ALPN_HTTP1: &str = "http/1.1";
 
-    /// The settings of TLS, or none.
+    /// A client's TLS settings. The default has none.
     #[derive(Clone, Default)]
     pub struct Security {
         configured: Option<ClientTls>,
-        /// For endpoints that demand TLS while nothing is given; the system's authorities are many.
+        /// Default TLS configuration for endpoints that require TLS when none is configured. Built
+        /// lazily, because loading the system's CAs is slow.
         fallback: Arc<OnceLock<ClientTls>>,
     }
 
     impl Security {
-        /// TLS with these settings.
+        /// Creates TLS settings from `info`, loading its files.
         ///
         /// # Errors
-        /// With Go's words when a file is of no use.
+        /// If a file is unreadable or invalid. The message matches Go's.
         pub fn tls(info: &TlsInfo) -> Result<Self, TlsError> {
             Ok(Self {
                 configured: Some(ClientTls::new(info)?.with_alpn_protocols(&[ALPN_HTTP2])),
@@ -97,7 +99,8 @@ mod real {
             }
         }
 
-        /// Shakes hands if this endpoint is spoken to by TLS.
+        /// Performs the TLS handshake for a gRPC connection, or returns `stream` unchanged if the
+        /// endpoint is plaintext.
         pub(in super::super) async fn secure(
             &self,
             tls_policy: TlsPolicy,
@@ -114,7 +117,7 @@ mod real {
             }
         }
 
-        /// As [`Self::secure`], for a page instead of calls.
+        /// Like [`Self::secure`], but negotiates HTTP/1.1 instead of HTTP/2.
         pub(in super::super) async fn secure_http1(
             &self,
             tls_policy: TlsPolicy,
@@ -143,7 +146,8 @@ mod real {
         }
     }
 
-    /// Has Go's message, and the kind `Unsupported` if the server does not speak TLS.
+    /// Converts a handshake error to Go's message. The kind is `Unsupported` if the server does not
+    /// support TLS.
     fn handshake_error(error: &io::Error) -> io::Error {
         let kind = match tls::is_not_tls(error) {
             true => io::ErrorKind::Unsupported,
@@ -166,7 +170,7 @@ mod real {
 mod simulated {
     use super::*;
 
-    /// There is no TLS in the simulation.
+    /// Stub for the madsim build, which has no TLS.
     #[derive(Clone, Default)]
     pub struct Security;
 
@@ -177,12 +181,12 @@ mod simulated {
 
         pub(in super::super) async fn secure(
             &self,
-            wish: TlsPolicy,
+            tls_policy: TlsPolicy,
             _: &str,
             stream: Stream,
             _: TlsRejection,
         ) -> io::Result<BoxedStream> {
-            if wish == TlsPolicy::Required {
+            if tls_policy == TlsPolicy::Required {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             Ok(Box::pin(stream))

@@ -35,7 +35,7 @@ pub(super) fn parse(text: &str) -> Result<(Target, TlsPolicy), &'static str> {
     }
 }
 
-/// Only an absolute path is read as part of a URL.
+/// Parses a Unix socket path. URL syntax (query, fragment, escapes) applies only to absolute paths.
 fn socket(path: &str) -> Target {
     Target::Unix(match path.starts_with('/') {
         true => unescape(path.split(['?', '#']).next().unwrap_or_default()),
@@ -96,7 +96,7 @@ fn unescape(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// etcdctl 3.7.4 reaches a server with each of these.
+    /// etcdctl 3.7.4 accepts each of these addresses.
     #[test]
     fn every_spelling_of_a_tcp_address_is_accepted() {
         for (text, address, tls_policy) in [

@@ -1,12 +1,13 @@
-//! Watches that outlive a connection: when the stream breaks, each watcher goes on after the last revision it has seen.
+//! Resumable watches: after a stream breaks, each watcher resumes from the last revision it
+//! received.
 //!
 //! ```text
-//!   add ─► Watcher 0, 1, ... ─► one stream ─► responses, with the numbers of the watchers that they are for
-//!                                  │ breaks: connect again, create each watcher at its next revision
+//!   add ─► Watcher 0, 1, ... ─► one stream ─► responses, each with the indexes of its watchers
+//!                                  │ breaks: reconnect, resume each watcher at its next revision
 //! ```
 //!
-//! Only a lost connection and a token that has ended are mended. A member that knows no leader, any other refusal and a
-//! canceled watch are for the caller.
+//! Only lost connections and rejected auth tokens are recovered from automatically. All other
+//! errors, including "no leader", and canceled watches are returned to the caller.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,33 +19,33 @@ use tonic::{Code, Status, Streaming};
 
 use super::{Client, ClientError};
 
-/// Between two attempts to open a stream.
+/// Delay between attempts to open a watch stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// Requests beyond one for each watcher that may wait for a stream to take them.
+/// Capacity of the request queue, in addition to one create request per watcher.
 const QUEUED_REQUESTS_MAX: usize = 16;
-/// The watch id of a progress answer, which is for all watchers.
+/// The watch ID of a progress response, which applies to all watchers.
 const BROADCAST_WATCH_ID: i64 = -1;
-/// etcd's words for a member without a leader.
+/// etcd's error message for a member without a leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// Some watchers on one stream.
+/// A set of watchers multiplexed over one watch stream.
 #[derive(Debug)]
 pub struct Watches<'c> {
     client: &'c Client,
-    /// Never removed, so that numbers stay.
+    /// Watchers are never removed, so their indexes are stable.
     watchers: Vec<Watcher>,
     stream: Option<Stream>,
-    /// The last stream was refused for its token.
+    /// Whether the server rejected the auth token on the last stream.
     needs_login: bool,
 }
 
 #[derive(Debug)]
 struct Watcher {
-    /// With the revision to go on from.
+    /// The create request. Its `start_revision` advances to the revision to resume from.
     request: pb::WatchCreateRequest,
-    /// The server's number on the present stream.
+    /// The watch ID that the server assigned on the current stream.
     id: Option<i64>,
-    /// The server has ended it.
+    /// Whether the server has canceled the watch.
     is_canceled: bool,
 }
 
@@ -52,12 +53,13 @@ struct Watcher {
 struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
-    /// Watchers whose creation is not confirmed yet; the server confirms in order.
+    /// Indexes of the watchers that await a `created` response. The server sends these in request
+    /// order.
     creating: VecDeque<usize>,
 }
 
 impl Client {
-    /// No watchers yet.
+    /// Creates an empty set of watchers.
     pub fn watches(&self) -> Watches<'_> {
         Watches {
             client: self,
@@ -69,7 +71,7 @@ impl Client {
 }
 
 impl Watches<'_> {
-    /// Adds a watcher; gives its number, counting from zero.
+    /// Adds a watcher and returns its index, starting at zero.
     pub async fn add(&mut self, request: pb::WatchCreateRequest) -> usize {
         let index = self.watchers.len();
         if let Some(stream) = &mut self.stream {
@@ -85,12 +87,12 @@ impl Watches<'_> {
         index
     }
 
-    /// Whether any watcher may still have something to say.
+    /// Returns whether at least one watcher has not been canceled.
     pub fn has_watchers(&self) -> bool {
         self.watchers.iter().any(|watcher| !watcher.is_canceled)
     }
 
-    /// Asks for the revision that all watchers have reached. Without a stream there is nothing to ask.
+    /// Requests a progress notification for all watchers. Does nothing while no stream is open.
     pub async fn request_progress(&mut self) {
         if let Some(stream) = &mut self.stream {
             let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -98,7 +100,7 @@ impl Watches<'_> {
         }
     }
 
-    /// The next response and the watchers that it is for. May be dropped at any time and called again.
+    /// Returns the next response and the indexes of the watchers that it applies to. Cancel safe.
     pub async fn next(&mut self) -> Result<(Vec<usize>, pb::WatchResponse), ClientError> {
         loop {
             let Some(stream) = &mut self.stream else {
@@ -137,7 +139,8 @@ impl Watches<'_> {
         }
     }
 
-    /// A stream on which all watchers are being created. Nothing is remembered before it is open.
+    /// Opens a stream and sends a create request for each active watcher. No watcher's state
+    /// changes, so this is cancel safe.
     async fn open(&mut self) -> Result<Stream, ClientError> {
         if self.needs_login {
             self.client.log_in().await?;
@@ -153,7 +156,9 @@ impl Watches<'_> {
             let request = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(watcher.request.clone())),
             };
-            requests.try_send(request).expect("room for each watcher");
+            requests
+                .try_send(request)
+                .expect("the channel has capacity for every watcher");
             creating.push_back(index);
         }
         let responses = self.client.watch(receiver).await?;
@@ -171,9 +176,13 @@ impl Watches<'_> {
         }
     }
 
-    /// Notes what a response says; gives the watchers that it is for, unless it only confirms one.
+    /// Updates the watchers from `response` and returns the indexes of those it applies to. Returns
+    /// `None` if there are none, or if the response only confirms a watcher's creation.
     fn handle_response(&mut self, response: &pb::WatchResponse) -> Option<Vec<usize>> {
-        let stream = self.stream.as_mut().expect("it gave the response");
+        let stream = self
+            .stream
+            .as_mut()
+            .expect("the stream that produced the response is open");
         if response.created {
             let index = stream.creating.pop_front()?;
             let watcher = &mut self.watchers[index];
@@ -185,7 +194,8 @@ impl Watches<'_> {
             if watcher.request.start_revision == 0
                 && let Some(header) = response.header
             {
-                // So that nothing is missed if the stream breaks before the first event.
+                // Pin the start revision, so that no event is missed if the stream breaks before
+                // the first one.
                 watcher.request.start_revision = header.revision + 1;
             }
             return None;
@@ -209,7 +219,8 @@ impl Watches<'_> {
 }
 
 impl Stream {
-    /// A request that a broken stream does not take is made again on the next one.
+    /// Queues a request. A send error is ignored, because the watchers are re-created on the next
+    /// stream.
     async fn send(&mut self, request: RequestUnion) {
         let request = pb::WatchRequest {
             request_union: Some(request),
@@ -224,13 +235,14 @@ fn resume_revision(response: &pb::WatchResponse) -> i64 {
     match last {
         // The next fragment may hold more events of the same revision.
         Some(kv) if response.fragment => kv.mod_revision,
-        // Not the header's revision: while a watch catches up, etcd's is ahead of the events.
+        // Do not use the header's revision: while a watch catches up, etcd reports one that is
+        // ahead of the events.
         Some(kv) => kv.mod_revision + 1,
         None => response.header.map_or(0, |header| header.revision) + 1,
     }
 }
 
-/// Whether connecting again may help.
+/// Returns whether reconnecting may fix the error.
 fn is_recoverable(error: &ClientError) -> bool {
     match error {
         ClientError::Connect(_) => true,

@@ -1,7 +1,7 @@
-//! Messages as bytes: written by prost, read as leniently as Go does it, in buffers that begin small.
+//! gRPC protobuf codec that encodes with prost, decodes as leniently as Go, and uses small buffers.
 //!
-//! tonic sets 8 KiB aside for the messages of each call in each direction, before there is one. A client that begins
-//! calls by the thousand, or holds as many watches, would have the server's memory for nothing.
+//! tonic's default codec preallocates 8 KiB per call in each direction, which wastes server memory
+//! when a client has thousands of open calls or watches.
 
 use std::marker::PhantomData;
 
@@ -13,13 +13,13 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-/// Most requests and answers fit in; for others it grows.
+/// Initial buffer size. Most messages fit, and the buffer grows for larger ones.
 const INITIAL_BUFFER_BYTES: usize = 1024;
 
-/// Messages of a stream that are ready leave together until they are this long; the same as tonic's own.
+/// Ready messages of a stream are batched until they reach this size. Same as tonic's default.
 const YIELD_THRESHOLD_BYTES: usize = 32 * 1024;
 
-/// The codec of all stubs.
+/// The protobuf codec that all generated stubs use.
 #[derive(Debug)]
 pub struct MessageCodec<T, U>(PhantomData<fn(T) -> U>);
 
@@ -48,7 +48,7 @@ where
     }
 }
 
-/// Reads messages.
+/// The decoding half of [`MessageCodec`].
 #[derive(Debug)]
 pub struct MessageDecoder<U>(PhantomData<fn() -> U>);
 
@@ -59,7 +59,8 @@ impl<U: Fields> Decoder for MessageDecoder<U> {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         decode(bytes).map(Some).map_err(|error| match error {
-            // Only transactions stand inside one another.
+            // Transactions are the only recursive messages, so report etcd's error for oversized
+            // transactions.
             ReadError::TooDeep => Status::invalid_argument(RequestError::TooManyOps.message()),
             ReadError::Malformed(error) => Status::internal(error.to_string()),
         })

@@ -1,4 +1,5 @@
-//! Which calls are compressed: etcd answers in the encoding in which it is asked, and takes gzip.
+//! gRPC compression negotiation. As in etcd, gzip is supported and a response uses the encoding of
+//! its request.
 
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
@@ -7,16 +8,19 @@ use super::metadata::find;
 pub use crate::compat::grpc_compression::*;
 
 const ENCODING: &str = "grpc-encoding";
-/// Tells in what encoding a settled call is answered; absent if in none.
+/// Header that holds the response encoding after [`negotiate`]. It is absent if the response is to
+/// be uncompressed.
 pub const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
-/// Refuses a call in an unknown encoding, and settles in which one it is answered.
+/// Validates the request's encoding, and rewrites the headers so that the response uses the same
+/// encoding.
 ///
 /// # Errors
-/// When the call is in another encoding than gzip.
+/// If the request is compressed with anything other than gzip.
 pub fn negotiate(headers: &mut HeaderMap) -> Result<(), Status> {
     match find(headers, ENCODING).map(HeaderValue::as_bytes) {
-        // Clients list what they can read with each call. Compressed answers cost time, and only some want them.
+        // Clients advertise their supported encodings on every call. Compression costs CPU time, so
+        // ignore that list unless the request itself is compressed.
         None | Some(b"" | b"identity") => {
             for name in [ENCODING, ACCEPT_ENCODING] {
                 if find(headers, name).is_some() {

@@ -71,7 +71,7 @@ impl Deadline {
         self.at.is_some_and(|at| at <= Instant::now())
     }
 
-    /// Is ready once the deadline has passed.
+    /// Returns `Poll::Ready` once the deadline has passed.
     pub fn poll_passed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(at) = self.at else {
             return Poll::Pending;
@@ -152,7 +152,7 @@ impl HttpBody for DeadlineBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        // The deadline goes first, or a stream that always has data would never end.
+        // Check the deadline first. Otherwise a stream that always has data would never time out.
         let polled = if self.deadline.poll_passed(context).is_ready() {
             let mut trailers = HeaderMap::new();
             let added = exceeded().add_header(&mut trailers);

@@ -1,13 +1,14 @@
-//! Messages without their types: how they are framed, and what the descriptors say of them.
+//! Untyped access to gRPC messages: frame headers and protobuf descriptors for reflection.
 
 use prost::Message as _;
 use prost_reflect::prost_types::FileDescriptorSet;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-/// A flag and the length of the message.
+/// Size of a gRPC frame header: a compression flag and a 4-byte message length.
 pub const FRAME_HEADER_BYTES: usize = 5;
 
-/// Fields that are set from etcd 3.8 on. Clients of gRPC skip what they do not know, readers of JSON may not.
+/// Fields that etcd sets only from version 3.8. gRPC clients skip unknown fields, but JSON clients
+/// may reject them.
 const NEWER_FIELDS: [(&str, &str); 4] = [
     ("ResponseHeader", "leader_id"),
     ("DefragmentResponse", "header"),
@@ -15,10 +16,11 @@ const NEWER_FIELDS: [(&str, &str); 4] = [
     ("SnapshotResponse", "header"),
 ];
 
-/// What all messages and services look like as JSON: as to the version of etcd that this is.
+/// Returns the descriptors for JSON conversion, without the fields that are newer than the etcd
+/// version that Quorate reports.
 pub fn descriptors() -> DescriptorPool {
     let mut files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET)
-        .expect("the embedded descriptors are sound");
+        .expect("the embedded descriptor set is valid");
     let messages = files
         .file
         .iter_mut()
@@ -28,16 +30,18 @@ pub fn descriptors() -> DescriptorPool {
         let is_newer = |field: &str| NEWER_FIELDS.contains(&(&name, field));
         message.field.retain(|field| !is_newer(field.name()));
     }
-    DescriptorPool::from_file_descriptor_set(files).expect("the embedded descriptors fit together")
+    DescriptorPool::from_file_descriptor_set(files)
+        .expect("the embedded descriptors are consistent")
 }
 
-/// The method of a service, each by its name.
+/// Looks up a method by service name and method name.
 pub fn find_method(pool: &DescriptorPool, service: &str, method: &str) -> Option<MethodDescriptor> {
     let service = pool.get_service_by_name(service)?;
     service.methods().find(|known| known.name() == method)
 }
 
-/// Whether the message that a gRPC frame begins with is compressed, and its length; nothing until the header is whole.
+/// Parses a gRPC frame header into the compression flag and the message length. Returns `None` if
+/// the header is incomplete.
 pub fn frame_header(frame: &[u8]) -> Option<(bool, usize)> {
     let &[flag, a, b, c, d] = frame.first_chunk::<FRAME_HEADER_BYTES>()?;
     Some((flag != 0, u32::from_be_bytes([a, b, c, d]) as usize))

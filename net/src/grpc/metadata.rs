@@ -1,9 +1,9 @@
-//! The metadata of a call, which every call is asked for a dozen times.
+//! Fast lookup of gRPC metadata, which the server queries about a dozen times per call.
 
 use http::{HeaderMap, HeaderValue};
 
-/// The first value of a name in lower case. Calls have a handful of headers: to compare them all costs a fraction of what
-/// it does to validate and hash the name.
+/// Returns the first value of the header `name`, which must be lowercase. A call has few headers,
+/// so a linear scan is much cheaper than validating and hashing the name.
 #[inline]
 pub fn find<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     headers.get(headers.keys().find(|key| key.as_str() == name)?)

@@ -1,9 +1,9 @@
-//! gRPC stubs, server and client, for all services of etcd's client API.
+//! gRPC server and client stubs for all services of etcd's client API.
 //!
-//! Generated at build time from `quorate-proto`'s descriptors. The messages are that crate's; this module holds no
-//! message type of its own, no behaviour and no limits. Servers take theirs from
+//! The stubs are generated at build time from the descriptors of `quorate-proto` and use that
+//! crate's message types. They contain no service logic or size limits. Servers set limits with
 //! [`max_decoding_message_size`](etcdserverpb::kv_server::KvServer::max_decoding_message_size) and
-//! [`max_encoding_message_size`](etcdserverpb::kv_server::KvServer::max_encoding_message_size) where they are built.
+//! [`max_encoding_message_size`](etcdserverpb::kv_server::KvServer::max_encoding_message_size).
 
 mod codec;
 pub mod compression;
@@ -13,7 +13,7 @@ pub mod metadata;
 
 pub use self::codec::{MessageCodec, MessageDecoder};
 
-/// KV, Watch, Lease, Cluster, Maintenance and Auth.
+/// The KV, Watch, Lease, Cluster, Maintenance and Auth services.
 #[expect(
     unused_qualifications,
     clippy::allow_attributes,

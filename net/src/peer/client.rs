@@ -1,6 +1,7 @@
-//! Calls to the peer port of another member: one request, one answer.
+//! HTTP client for one-off requests to another member's peer port.
 //!
-//! They need no link and no identity, so that a member that is about to join can use them before it has either.
+//! These requests need neither a link nor a member ID, so a joining member can make them before it
+//! has either.
 
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
@@ -22,33 +23,33 @@ use super::limits::{IO_TIMEOUT, LEASE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX};
 pub(crate) const PROTOBUF: &str = "application/protobuf";
 pub(crate) const JSON: &str = "application/json";
 
-/// In front of a learner's id, decimal.
+/// Path prefix for promoting a learner. The learner's ID follows in decimal.
 pub(crate) const PROMOTE_PATH: &str = "/members/promote/";
 
-/// Why a call to a peer gave nothing.
+/// Error from a request to a peer.
 #[derive(Debug, Error)]
 pub enum CallError {
-    /// No such peer, or none of its URLs can be dialled.
+    /// The member is not a known peer, or has no valid peer URL.
     #[error("the member is not a known peer")]
     UnknownMember,
-    /// No connection, or it broke, or no answer came.
+    /// Connecting failed, the connection broke, or the response timed out.
     #[error("{0}")]
     Unreachable(String),
-    /// The peer knows no such thing (404).
+    /// The peer returned 404 Not Found.
     #[error("not found: {0}")]
     NotFound(String),
-    /// The peer did not manage in time (408).
+    /// The peer returned 408 Request Timeout.
     #[error("the peer timed out: {0}")]
     Timeout(String),
-    /// Any other status.
+    /// The peer returned another unexpected HTTP status.
     #[error("the peer returned status {status}: {text}")]
     Refused {
-        /// The status.
+        /// The HTTP status.
         status: StatusCode,
-        /// What the peer says.
+        /// The response body.
         text: String,
     },
-    /// The answer is not what it should be.
+    /// The response is invalid or too large.
     #[error("invalid response from the peer: {0}")]
     Malformed(String),
 }
@@ -58,7 +59,8 @@ impl CallError {
         Self::Unreachable("timed out waiting for the peer's response".to_owned())
     }
 
-    /// The innermost reason is the one that says something.
+    /// Builds an `Unreachable` error from the whole source chain, because the root cause is the
+    /// most informative part.
     pub(crate) fn unreachable(error: impl std::error::Error) -> Self {
         let mut text = error.to_string();
         let mut source = error.source();
@@ -69,8 +71,8 @@ impl CallError {
         Self::Unreachable(text)
     }
 
-    /// Whether the peer says that this member was removed. With the same status it refuses what is meant for another one,
-    /// and so may a proxy between the two.
+    /// Returns whether the peer reports that this member was removed. The status alone is not
+    /// enough: a proxy, or a peer that receives a misaddressed message, can return the same status.
     pub(crate) fn is_removal(&self) -> bool {
         matches!(
             self,
@@ -81,7 +83,7 @@ impl CallError {
         )
     }
 
-    /// Whether the peer says that it belongs to another cluster.
+    /// Returns whether the peer rejected the request because of a cluster ID mismatch.
     pub(crate) fn is_from_other_cluster(&self) -> bool {
         matches!(
             self,
@@ -97,14 +99,14 @@ impl CallError {
     }
 }
 
-/// Calls other members.
+/// HTTP client for the peer ports of other members.
 #[derive(Clone, Debug)]
 pub struct PeerClient {
     http: HttpClient,
 }
 
 impl PeerClient {
-    /// A client that makes its connections like this.
+    /// Creates a client with the given connection settings.
     pub fn new(config: &TransportConfig) -> Self {
         Self {
             http: http_client(config),
@@ -115,7 +117,7 @@ impl PeerClient {
         &self.http
     }
 
-    /// The members as that member knows them, and their cluster.
+    /// Returns the cluster ID and the member list, as known to the member at `endpoint`.
     pub async fn members(
         &self,
         endpoint: &Endpoint,
@@ -132,7 +134,7 @@ impl PeerClient {
         Ok((ClusterId(cluster), members))
     }
 
-    /// What that member runs.
+    /// Returns the server, cluster and storage versions of the member at `endpoint`.
     pub async fn versions(&self, endpoint: &Endpoint) -> Result<Versions, CallError> {
         let response = self
             .get(endpoint, "/version", Bytes::new(), HeaderMap::new())
@@ -140,7 +142,7 @@ impl PeerClient {
         serde_json::from_slice(&response.body).map_err(CallError::malformed)
     }
 
-    /// Whether the cluster is in a downgrade.
+    /// Returns whether a cluster downgrade is in progress.
     pub async fn downgrade_enabled(&self, endpoint: &Endpoint) -> Result<bool, CallError> {
         let response = self
             .get(
@@ -157,7 +159,7 @@ impl PeerClient {
         }
     }
 
-    /// The hash of that member's store at a revision; zero is the current one.
+    /// Returns the hash of the member's store at `revision`. Zero means the current revision.
     pub async fn hash_kv(
         &self,
         endpoint: &Endpoint,
@@ -178,7 +180,7 @@ impl PeerClient {
         json::read_hash_response(&response.body).map_err(CallError::malformed)
     }
 
-    /// Renews a lease; the TTL in seconds.
+    /// Renews a lease and returns its TTL in seconds.
     pub async fn lease_renew(&self, endpoint: &Endpoint, id: LeaseId) -> Result<i64, CallError> {
         let request = pb::LeaseKeepAliveRequest { id: id.0 };
         let body = self
@@ -191,7 +193,7 @@ impl PeerClient {
         Ok(response.ttl)
     }
 
-    /// The remaining time of a lease and, if `keys`, its keys.
+    /// Returns the remaining TTL of a lease, and its attached keys if `keys` is set.
     pub async fn lease_time_to_live(
         &self,
         endpoint: &Endpoint,
@@ -214,7 +216,7 @@ impl PeerClient {
         Ok(response)
     }
 
-    /// Has that member, which leads, promote a learner; the members after it.
+    /// Requests that the leader at `endpoint` promote a learner. Returns the updated member list.
     pub async fn promote(
         &self,
         endpoint: &Endpoint,
@@ -279,7 +281,7 @@ impl PeerClient {
     }
 }
 
-/// A whole answer.
+/// An HTTP response whose body has been read completely.
 #[derive(Debug)]
 pub(crate) struct BufferedResponse {
     pub(crate) status: StatusCode,
@@ -306,7 +308,7 @@ impl BufferedResponse {
     }
 }
 
-/// Sends one request and reads the whole answer.
+/// Sends one request and reads the complete response.
 pub(crate) async fn call(
     http: &HttpClient,
     method: Method,
@@ -319,7 +321,8 @@ pub(crate) async fn call(
     *request.method_mut() = method;
     *request.uri_mut() = uri;
     *request.headers_mut() = headers;
-    // The dial has a limit of its own, below this one for all but the slowest clusters.
+    // This timeout includes dialing. The separate dial timeout is shorter, except in clusters
+    // configured for very high latency.
     let response = timeout(2 * IO_TIMEOUT, http.request(request))
         .await
         .map_err(|_| CallError::timed_out())?;
@@ -338,16 +341,16 @@ pub(crate) async fn call(
     })
 }
 
-/// Why a body could not be read whole.
+/// Error from reading a complete HTTP body.
 #[derive(Debug)]
 pub(crate) enum CollectError {
     TooLarge,
-    /// Nothing came for [`IO_TIMEOUT`].
+    /// No data arrived for [`IO_TIMEOUT`].
     Stalled,
     Broken(String),
 }
 
-/// Reads a body of at most `bytes_max`, which must not stall.
+/// Reads a complete body. Fails if it exceeds `bytes_max` or stalls for [`IO_TIMEOUT`].
 pub(crate) async fn collect<B>(mut body: B, bytes_max: usize) -> Result<Bytes, CollectError>
 where
     B: Body<Data = Bytes> + Unpin,

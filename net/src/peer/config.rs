@@ -1,4 +1,4 @@
-//! How the connections between members are made and watched.
+//! Timeouts, source address and TLS settings for peer connections.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -6,23 +6,23 @@ use std::time::Duration;
 use super::limits::IO_TIMEOUT;
 use super::security::PeerTls;
 
-/// What holds for every connection to another member.
+/// Settings that apply to every peer connection.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// A connection must stand within this time.
+    /// Timeout for establishing a connection.
     pub dial_timeout: Duration,
-    /// A stream on which nothing arrives for this long is dead, heartbeats included.
+    /// A stream is considered dead if no data, not even a heartbeat, arrives for this long.
     pub read_timeout: Duration,
-    /// A connection whose other end takes nothing for this long is dead.
+    /// A connection is considered dead if a write makes no progress for this long.
     pub write_timeout: Duration,
-    /// The address of this machine that connections come from; the system's choice if there is none.
+    /// Source address for outbound connections. `None` lets the kernel choose.
     pub local_address: Option<IpAddr>,
-    /// For `https` and `unixs`, in both directions.
+    /// TLS settings for inbound and outbound `https` and `unixs` connections.
     pub tls: Option<PeerTls>,
 }
 
 impl TransportConfig {
-    /// With etcd's timeouts, in plain text.
+    /// Returns settings with etcd's default read and write timeouts and no TLS.
     pub fn new(dial_timeout: Duration) -> Self {
         Self {
             dial_timeout,

@@ -1,30 +1,34 @@
-//! Which processes say that they are one member: a data directory that was copied makes two of it.
+//! Detects two processes that use the same member ID, which happens when a data directory is
+//! copied.
 //!
-//! Each start of a process draws a number, which it shows to its peers. A process that was restarted shows a new one,
-//! and the old one is never seen again. Where an old one comes back after a new one, both processes live. Raft cannot
-//! survive that: what one of them has promised the other does not know. Nothing is decided here about which is right.
+//! Each process picks a random ID at startup and sends it to its peers. After a restart, the old ID
+//! never appears again, so an old ID that reappears means that two processes are running. This
+//! breaks Raft's safety, because neither process knows what the other has voted for or
+//! acknowledged. The detector only reports the conflict; it does not choose a process.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Processes that are remembered; a member is not copied more often at a time.
+/// Number of earlier process IDs to remember. More simultaneous copies of one member are not
+/// expected.
 const HISTORY_MAX: usize = 8;
-/// Both dial again and again: so often is it worth a line.
+/// Minimum time between reports, because duplicate processes reconnect continuously.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The processes that have claimed to be one member.
+/// Tracks the process IDs that have connected as one member.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateDetector {
     current: Option<String>,
-    /// Those before, the last one at the end.
+    /// Earlier process IDs, oldest first.
     history: VecDeque<String>,
     last_report: Option<Instant>,
 }
 
 impl DuplicateDetector {
-    /// A process claims to be the member. Whether that is to be reported: another one has claimed it since this one did.
+    /// Records that `process` connected as this member. Returns whether to report a duplicate: the
+    /// process has reappeared after another one replaced it, and no report was made recently.
     pub(super) fn observe(&mut self, process: &str, now: Instant) -> bool {
         if self.current.as_deref() == Some(process) {
             return false;
@@ -57,12 +61,15 @@ mod tests {
         for process in ["a", "a", "b", "b", "c"] {
             assert!(
                 !detector.observe(process, now),
-                "{process} was started once"
+                "{process} is not a duplicate"
             );
         }
-        assert!(detector.observe("b", now), "c has not replaced it");
-        assert!(!detector.observe("c", now), "that is known");
-        assert!(detector.observe("b", now + REPORT_INTERVAL), "it goes on");
+        assert!(detector.observe("b", now), "b reappeared after c");
+        assert!(!detector.observe("c", now), "reports are rate limited");
+        assert!(
+            detector.observe("b", now + REPORT_INTERVAL),
+            "the report repeats after the interval"
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Where a peer is and how to get a connection to it: the one place that knows about schemes.
+//! Parses peer URLs and dials them over TCP or Unix sockets, with or without TLS.
 //!
-//! A peer URL becomes an [`Endpoint`] once; everything above passes endpoints around. Nothing is silently spoken in the
-//! clear: without TLS settings an `https` endpoint cannot be dialled.
+//! A peer URL is parsed once into an [`Endpoint`], so no other module deals with schemes. There is
+//! no fallback to plaintext: dialing an `https` endpoint fails if TLS is not configured.
 
 use std::fmt;
 use std::future::Future;
@@ -36,49 +36,50 @@ use super::limits::{
 use super::security::Secured;
 use crate::rt::{Executor, Stream, TcpStream, Timer};
 
-/// A peer URL that can be dialled.
+/// A validated peer URL.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint {
     scheme: Scheme,
-    /// `host:port`; for a Unix socket its path in hexadecimal, since a path is no authority.
+    /// `host:port`, or the hex-encoded path of a Unix socket, because a path is not a valid URI
+    /// authority.
     authority: Authority,
 }
 
-/// What members speak.
+/// The supported peer URL schemes.
 const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
-/// The schemes of Unix sockets, in plain text and with TLS.
+/// The URL schemes of Unix sockets: plaintext and TLS.
 const UNIX_SCHEMES: [&str; 2] = ["unix", "unixs"];
 
-/// Why a peer URL cannot be dialled.
+/// Error from parsing a peer URL.
 #[derive(Debug, Error)]
 pub enum EndpointError {
-    /// Not a URL.
+    /// The URL is malformed.
     #[error("invalid peer URL {url:?}: {reason}")]
     Malformed {
-        /// What was given.
+        /// The URL that failed to parse.
         url: String,
-        /// What is wrong with it.
+        /// Description of the problem.
         reason: String,
     },
-    /// A scheme that no member speaks.
+    /// The URL has an unsupported scheme.
     #[error("peer URL {url:?}: scheme {scheme:?} is not supported")]
     Scheme {
-        /// What was given.
+        /// The URL that failed to parse.
         url: String,
-        /// Its scheme.
+        /// The unsupported scheme.
         scheme: String,
     },
 }
 
 impl Endpoint {
-    /// Reads a member's URL; of one over TCP only host and port matter.
+    /// Parses a peer URL. For TCP, only the scheme, host and port are kept.
     pub fn parse(url: &str) -> Result<Self, EndpointError> {
         let malformed = |reason: String| EndpointError::Malformed {
             url: url.to_owned(),
             reason,
         };
         if let Some(scheme) = url.split(':').next().filter(|it| UNIX_SCHEMES.contains(it)) {
-            // The name of a socket need not be a URL's where it is only dialled.
+            // For dialing, accept any socket name, even if it is not valid URL syntax.
             let bare = || {
                 url.split_once("://")
                     .map_or("", |(_, path)| path)
@@ -88,7 +89,7 @@ impl Endpoint {
             let endpoint = Self::unix(scheme, &path);
             return endpoint.ok_or_else(|| malformed("missing socket path".to_owned()));
         }
-        // Older members' lists may hold one that ends so.
+        // Member lists written by older versions may contain URLs with a trailing slash.
         let bare = url.strip_suffix('/');
         let bare = bare.filter(|bare| bare.starts_with("http") && !bare.ends_with('/'));
         let parsed =
@@ -104,14 +105,14 @@ impl Endpoint {
             return Err(malformed("missing host".to_owned()));
         }
         let port = match parsed.port {
-            // As for any URL without a port.
+            // Use the scheme's default port.
             0 if parsed.scheme.is_tls() => 443,
             0 => 80,
             port => port,
         };
         let authority = Url::at(parsed.scheme, &parsed.host, port).address();
         Ok(Self {
-            scheme: Scheme::try_from(scheme).expect("it is a scheme"),
+            scheme: Scheme::try_from(scheme).expect("the scheme was validated"),
             authority: Authority::try_from(authority)
                 .map_err(|error| malformed(error.to_string()))?,
         })
@@ -120,19 +121,20 @@ impl Endpoint {
     fn unix(scheme: &str, path: &str) -> Option<Self> {
         let hexadecimal: String = path.bytes().map(|byte| format!("{byte:02x}")).collect();
         Some(Self {
-            scheme: Scheme::try_from(scheme).expect("it is a scheme"),
+            scheme: Scheme::try_from(scheme).expect("the scheme was validated"),
             authority: Authority::try_from(hexadecimal).ok()?,
         })
     }
 
-    /// The URL of `path` there.
+    /// Returns the URI of `path` on this endpoint.
     pub(crate) fn uri(&self, path: &str) -> Uri {
-        let path = PathAndQuery::try_from(path).expect("paths are ours");
+        let path =
+            PathAndQuery::try_from(path).expect("request paths are built internally and are valid");
         let uri = Uri::builder()
             .scheme(self.scheme.clone())
             .authority(self.authority.clone())
             .path_and_query(path);
-        uri.build().expect("the parts are checked")
+        uri.build().expect("the URI parts were validated")
     }
 }
 
@@ -151,10 +153,11 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-/// The client that all requests to peers go through; it keeps idle connections for less than a peer does.
+/// Pooled HTTP client for requests to peers. Its idle timeout is shorter than the peer's, so the
+/// client closes idle connections first.
 pub(crate) type HttpClient = Client<Connector, Full<Bytes>>;
 
-/// An HTTP/1.1 client that makes its connections like this.
+/// Builds a pooled HTTP/1.1 client with the given connection settings.
 pub(crate) fn http_client<B>(config: &TransportConfig) -> Client<Connector, B>
 where
     B: Body<Data = Bytes> + Send,
@@ -168,7 +171,7 @@ where
         })
 }
 
-/// Makes connections to peers.
+/// hyper connector that dials peers and performs the TLS handshake if required.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     config: TransportConfig,
@@ -219,7 +222,7 @@ async fn dial(uri: &Uri, local: Option<IpAddr>) -> io::Result<Stream> {
     }
 }
 
-/// Connects from this address; to those of the other's addresses only that are of its kind.
+/// Connects from the source address `local`, trying only remote addresses of the same IP family.
 #[cfg(not(madsim))]
 async fn dial_from(local: IpAddr, remote: (&str, u16)) -> io::Result<Stream> {
     let mut last_error = io::Error::other("no suitable address found");
@@ -262,7 +265,7 @@ async fn secure(config: &TransportConfig, uri: &Uri, stream: Stream) -> io::Resu
         return Err(io::Error::other("an endpoint has a scheme and a place"));
     };
     let name = match socket_path(scheme, authority) {
-        // The only name that a socket of this machine could have in a certificate.
+        // A Unix socket has no host name, so its certificate must be valid for `localhost`.
         Some(_) => "localhost",
         None => host(authority),
     };
@@ -285,7 +288,7 @@ async fn dial_unix(_: &Path) -> io::Result<Stream> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// The path that the authority of a Unix socket's endpoint stands for.
+/// Decodes the socket path from a hex-encoded authority. Returns `None` for TCP schemes.
 fn socket_path(scheme: &Scheme, authority: &Authority) -> Option<PathBuf> {
     if !UNIX_SCHEMES.contains(&scheme.as_str()) {
         return None;
@@ -298,17 +301,19 @@ fn socket_path(scheme: &Scheme, authority: &Authority) -> Option<PathBuf> {
     String::from_utf8(bytes?).ok().map(PathBuf::from)
 }
 
-/// A connection between members, dialled or accepted. A write that makes no progress for the write timeout fails, so
-/// that a peer which stopped reading holds nothing for long. Reads have no such limit: an idle connection is legal.
+/// An inbound or outbound peer connection with a write timeout.
+///
+/// A write fails if it makes no progress within the timeout, so a peer that stops reading cannot
+/// hold resources for long. Reads have no timeout, because a connection may be idle.
 #[derive(Debug)]
 pub struct Connection {
     transport: Transport,
     write_timeout: Duration,
-    /// Runs while a write is stuck.
+    /// Timer that runs while a write is blocked.
     write_deadline: Option<Pin<Box<Sleep>>>,
 }
 
-/// What carries the bytes.
+/// The underlying plaintext or TLS stream.
 #[derive(Debug)]
 enum Transport {
     Plain(Stream),
@@ -316,7 +321,7 @@ enum Transport {
 }
 
 impl Connection {
-    /// Takes over a connection.
+    /// Wraps a plaintext stream and enables `TCP_NODELAY`.
     pub fn new(stream: Stream, write_timeout: Duration) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         Ok(Self {
@@ -326,7 +331,7 @@ impl Connection {
         })
     }
 
-    /// Takes over a connection after its handshake.
+    /// Wraps a stream that has completed its TLS handshake.
     pub(super) fn secured(secured: Secured, write_timeout: Duration) -> Self {
         Self {
             transport: Transport::Secured(secured),
@@ -335,7 +340,8 @@ impl Connection {
         }
     }
 
-    /// Turns a wait that has lasted too long into an error.
+    /// Passes through the result of polling a write, or fails if the write has been pending for
+    /// longer than the write timeout.
     fn apply_write_timeout<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -434,13 +440,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_times_out_when_peer_does_not_read() {
-        let listener = TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("a port is free");
-        let address = listener.local_addr().expect("bound");
-        let stream = TcpStream::connect(address).await.expect("connects");
-        let (_silent, _) = listener.accept().await.expect("accepts");
-        let mut connection = Connection::new(stream.into(), IO_TIMEOUT).expect("connected");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (_silent, _) = listener.accept().await.unwrap();
+        let mut connection = Connection::new(stream.into(), IO_TIMEOUT).unwrap();
         let start = Instant::now();
         let chunk = vec![0; 1 << 20];
         let error = loop {
@@ -455,32 +459,32 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn connection_uses_configured_local_address() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let port = listener.local_addr().expect("bound").port();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
         for (local, url) in [
             ("127.0.0.2", format!("http://127.0.0.1:{port}")),
             ("127.0.0.3", format!("http://localhost:{port}")),
         ] {
-            let local: IpAddr = local.parse().expect("an address");
+            let local: IpAddr = local.parse().unwrap();
             let mut config = TransportConfig::new(IO_TIMEOUT);
             config.local_address = Some(local);
-            let endpoint = Endpoint::parse(&url).expect("valid");
+            let endpoint = Endpoint::parse(&url).unwrap();
             let dialed = tower::Service::call(&mut Connector { config }, endpoint.uri("/")).await;
-            let _stream = dialed.expect("it listens");
-            let (_, from) = listener.accept().await.expect("accepts");
+            let _stream = dialed.unwrap();
+            let (_, from) = listener.accept().await.unwrap();
             assert_eq!(from.ip(), local, "{url}");
         }
         let mut config = TransportConfig::new(IO_TIMEOUT);
-        config.local_address = Some("::1".parse().expect("an address"));
-        let endpoint = Endpoint::parse(&format!("http://127.0.0.1:{port}")).expect("valid");
+        config.local_address = Some("::1".parse().unwrap());
+        let endpoint = Endpoint::parse(&format!("http://127.0.0.1:{port}")).unwrap();
         let dialed = tower::Service::call(&mut Connector { config }, endpoint.uri("/")).await;
-        let error = dialed.expect_err("addresses of two kinds").to_string();
+        let error = dialed.unwrap_err().to_string();
         assert_eq!(error, "no suitable address found");
     }
 
     #[test]
     fn peer_urls_become_uris() {
-        let endpoint = Endpoint::parse("http://10.0.0.9:2380").expect("valid");
+        let endpoint = Endpoint::parse("http://10.0.0.9:2380").unwrap();
         assert_eq!(
             endpoint.uri("/raft").to_string(),
             "http://10.0.0.9:2380/raft"
@@ -493,23 +497,23 @@ mod tests {
             ("http://host:1/", "http://host:1"),
             ("unix:/run/a%20b", "unix:///run/a b"),
         ] {
-            let endpoint = Endpoint::parse(url).expect("etcd takes it");
+            let endpoint = Endpoint::parse(url).unwrap();
             assert_eq!(endpoint.to_string(), printed);
         }
-        let endpoint = Endpoint::parse("https://host:2380").expect("valid");
+        let endpoint = Endpoint::parse("https://host:2380").unwrap();
         assert_eq!(endpoint.uri("/raft").to_string(), "https://host:2380/raft");
     }
 
     #[tokio::test]
     async fn https_never_falls_back_to_plaintext() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("bound");
-        let endpoint = Endpoint::parse(&format!("https://{address}")).expect("valid");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let endpoint = Endpoint::parse(&format!("https://{address}")).unwrap();
         let mut connector = Connector {
             config: TransportConfig::new(IO_TIMEOUT),
         };
         let dialed = tower::Service::call(&mut connector, endpoint.uri("/")).await;
-        let error = dialed.expect_err("there is no TLS").to_string();
+        let error = dialed.unwrap_err().to_string();
         assert_eq!(
             error,
             "the peer URL requires TLS, but peer TLS is not configured"
@@ -519,7 +523,7 @@ mod tests {
     #[test]
     fn unix_sockets_have_paths_or_names() {
         for text in ["unix:///run/a b/q.sock", "unix://localhost:m10"] {
-            let endpoint = Endpoint::parse(text).expect("valid");
+            let endpoint = Endpoint::parse(text).unwrap();
             assert_eq!(endpoint.to_string(), text);
             let uri = endpoint.uri("/raft");
             let path = socket_path(uri.scheme().unwrap(), uri.authority().unwrap());

@@ -1,24 +1,24 @@
-//! How a member identifies itself in the headers of a peer request, and what it demands of the other side.
+//! The HTTP headers that identify a member to its peers, and their version and cluster ID checks.
 //!
 //! ```text
-//! X-Server-From           8e9e05c52164694d     member, hex without leading zeros
+//! X-Server-From           8e9e05c52164694d     member ID, hex without leading zeros
 //! X-Server-Version        3.7.4
 //! X-Min-Cluster-Version   3.0.0
-//! X-Etcd-Cluster-ID       cdf818194e3a8c32     hex likewise
+//! X-Etcd-Cluster-ID       cdf818194e3a8c32     cluster ID, hex without leading zeros
 //! X-PeerURLs              http://10.0.0.1:2380,http://..
-//! X-Raft-To               the receiver, on streams only
+//! X-Raft-To               the recipient's member ID, on stream requests only
 //! ```
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use quorate_core::{ClusterId, MemberId};
 
-/// The version of etcd whose place this member takes; peers refuse what is too old for them.
+/// The etcd version that this member reports. Peers reject versions that are too old for them.
 pub const SERVER_VERSION: &str = quorate_proto::ETCD_VERSION;
 
-/// The oldest cluster version that this member can be part of.
+/// The oldest cluster version that this member supports.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
-/// etcd before 2.1 sent no version.
+/// Version assumed when the header is missing. etcd before 2.1 sent no version.
 const VERSION_WHEN_ABSENT: &str = "2.0.0";
 
 pub(crate) static X_SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
@@ -27,27 +27,29 @@ pub(crate) static X_MIN_CLUSTER_VERSION: HeaderName =
     HeaderName::from_static("x-min-cluster-version");
 pub(crate) static X_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) static X_PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
-/// Our own; etcd passes over it.
+/// Quorate-specific header with the sender's random process ID. etcd ignores it.
 pub(crate) static X_PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 pub(crate) static X_RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 
-/// This member, as its peers see it.
+/// The identity that this member presents to its peers.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// This member.
+    /// This member's ID.
     pub member: MemberId,
-    /// Its cluster.
+    /// The ID of this member's cluster.
     pub cluster: ClusterId,
-    /// The URLs under which peers reach it (`--initial-advertise-peer-urls`).
+    /// This member's advertised peer URLs (`--initial-advertise-peer-urls`).
     pub peer_urls: Vec<String>,
-    /// Drawn when the process starts: two of it may have one member's data.
+    /// Random ID chosen at process start. Peers use it to detect two processes with the same member
+    /// ID.
     pub process: u64,
 }
 
-/// Why a peer's request is refused before it is read; the text is etcd's, and peers compare it.
+/// Reason for rejecting a peer request based on its headers. The messages must match etcd's,
+/// because peers compare them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// One side is too old for the other.
+    /// The version of one member is below the other's minimum cluster version.
     #[error("incompatible version")]
     IncompatibleVersion,
     /// The peer belongs to another cluster.
@@ -56,7 +58,7 @@ pub enum Refusal {
 }
 
 impl Identity {
-    /// The headers of a request to a peer.
+    /// Returns the identity headers for a request to a peer.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(&X_SERVER_FROM, hex(self.member.0));
@@ -77,13 +79,13 @@ impl Identity {
         hex(self.cluster.0)
     }
 
-    /// Whether the sender of these headers may talk to this member.
+    /// Checks that the sender of `headers` has a compatible version and the same cluster ID.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let theirs = version_of(headers, &X_SERVER_VERSION).ok_or(Refusal::IncompatibleVersion)?;
         let their_min =
             version_of(headers, &X_MIN_CLUSTER_VERSION).ok_or(Refusal::IncompatibleVersion)?;
-        let ours = major_minor(SERVER_VERSION).expect("own version parses");
-        let our_min = major_minor(MIN_CLUSTER_VERSION).expect("own version parses");
+        let ours = major_minor(SERVER_VERSION).expect("SERVER_VERSION is valid");
+        let our_min = major_minor(MIN_CLUSTER_VERSION).expect("MIN_CLUSTER_VERSION is valid");
         if theirs < our_min || their_min > ours {
             return Err(Refusal::IncompatibleVersion);
         }
@@ -94,21 +96,22 @@ impl Identity {
     }
 }
 
-/// An id as etcd writes it in headers and paths.
+/// Formats an ID as etcd does in headers and paths: hex without leading zeros.
 pub(crate) fn hex(id: u64) -> HeaderValue {
     HeaderValue::from_str(&format!("{id:x}")).expect("hex digits are legal in a header")
 }
 
-/// An id as etcd reads it from headers and paths.
+/// Parses a hex ID from a header or path, as etcd does.
 pub(crate) fn parse_hex(text: &str) -> Option<u64> {
-    // `from_str_radix` would take a sign.
+    // `from_str_radix` alone would accept a leading sign.
     if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
     u64::from_str_radix(text, 16).ok()
 }
 
-/// The version in a header, absent ones read as etcd reads them; `None` when it cannot be understood.
+/// Parses the version in the header `name`, using etcd's default if the header is missing. Returns
+/// `None` if it is malformed.
 fn version_of(headers: &HeaderMap, name: &HeaderName) -> Option<(u64, u64)> {
     match headers.get(name) {
         None => major_minor(VERSION_WHEN_ABSENT),
@@ -116,7 +119,8 @@ fn version_of(headers: &HeaderMap, name: &HeaderName) -> Option<(u64, u64)> {
     }
 }
 
-/// The first two numbers of `3.7.4`, `v3.7` or `3.8.0-alpha.0`: all that compatibility depends on.
+/// Extracts the major and minor version from a string such as `3.7.4`, `v3.7` or `3.8.0-alpha.0`.
+/// Compatibility depends only on these two.
 fn major_minor(version: &str) -> Option<(u64, u64)> {
     let numbers = version
         .strip_prefix('v')

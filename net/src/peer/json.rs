@@ -1,23 +1,23 @@
-//! The JSON that members exchange, with the names and omissions of etcd's.
+//! JSON bodies of the peer API. Field names and omitted defaults match etcd's.
 
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
-/// What a member runs, as `/version` shows it.
+/// The versions that a member reports at `/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// The version of its server.
+    /// The member's server version.
     #[serde(rename = "etcdserver")]
     pub server: String,
-    /// The version that the cluster agreed on; `not_decided` before it did.
+    /// The cluster version, or `not_decided` until the members have agreed on one.
     #[serde(rename = "etcdcluster")]
     pub cluster: String,
-    /// The version of its storage; `unknown` before it is known.
+    /// The member's storage version, or `unknown` if it is not known yet.
     #[serde(default)]
     pub storage: String,
 }
 
-/// One element of `/members`.
+/// One element of the `/members` response.
 #[derive(Serialize, Deserialize)]
 struct MemberJson {
     id: u64,
@@ -35,12 +35,13 @@ struct MemberJson {
     client_urls: Vec<String>,
 }
 
-/// The array of `/members`, sorted by id, with the newline that etcd ends it with.
+/// Serializes the `/members` response as etcd does: sorted by ID, with a trailing newline.
 pub(crate) fn write_members(mut members: Vec<pb::Member>) -> Vec<u8> {
     members.sort_by_key(|member| member.id);
     let members: Vec<MemberJson> = members.into_iter().map(MemberJson::from).collect();
-    let text = serde_json::to_string(&members).expect("strings and numbers");
-    // Go writes these so; in JSON they occur inside strings only.
+    let text = serde_json::to_string(&members).expect("members always serialize");
+    // Go's JSON encoder escapes these characters. They occur only inside strings, so a global
+    // replace is safe.
     let escaped = text
         .replace('<', "\\u003c")
         .replace('>', "\\u003e")
@@ -84,14 +85,15 @@ impl MemberJson {
     }
 }
 
-/// The question of `/members/hashkv`.
+/// Request body of `/members/hashkv`.
 #[derive(Default, Serialize, Deserialize)]
 struct HashRequest {
     #[serde(default, skip_serializing_if = "is_zero")]
     revision: i64,
 }
 
-/// Its answer; zeros are left out, the header holds the revision only.
+/// Response body of `/members/hashkv`. Zero fields are omitted, and the header holds only the
+/// revision.
 #[derive(Serialize, Deserialize)]
 struct HashResponse {
     #[serde(default)]
@@ -105,7 +107,7 @@ struct HashResponse {
 }
 
 pub(crate) fn write_hash_request(revision: i64) -> Vec<u8> {
-    serde_json::to_vec(&HashRequest { revision }).expect("a number")
+    serde_json::to_vec(&HashRequest { revision }).expect("a hash request always serializes")
 }
 
 pub(crate) fn read_hash_request(body: &[u8]) -> Result<i64, serde_json::Error> {
@@ -121,7 +123,7 @@ pub(crate) fn write_hash_response(response: &pb::HashKvResponse) -> Vec<u8> {
         compact_revision: response.compact_revision,
         hash_revision: response.hash_revision,
     };
-    serde_json::to_vec(&response).expect("numbers")
+    serde_json::to_vec(&response).expect("a hash response always serializes")
 }
 
 pub(crate) fn read_hash_response(body: &[u8]) -> Result<pb::HashKvResponse, serde_json::Error> {
@@ -186,8 +188,8 @@ mod tests {
             r#"{"id":10501334649042878790,"peerURLs":["http://a:2380"],"name":"m1","clientURLs":["http://a:2379"]}]"#,
             "\n"
         );
-        assert_eq!(std::str::from_utf8(&written).expect("text"), expected);
-        let mut read = read_members(&written).expect("own text");
+        assert_eq!(std::str::from_utf8(&written).unwrap(), expected);
+        let mut read = read_members(&written).unwrap();
         read.rotate_left(2);
         assert_eq!(
             read,
@@ -209,12 +211,9 @@ mod tests {
         let written = write_hash_response(&response);
         let expected =
             r#"{"header":{"revision":7},"hash":12,"compact_revision":-1,"hash_revision":7}"#;
-        assert_eq!(std::str::from_utf8(&written).expect("text"), expected);
-        assert_eq!(read_hash_response(&written).expect("own text"), response);
-        assert_eq!(
-            read_hash_request(&write_hash_request(3)).expect("own text"),
-            3
-        );
-        assert_eq!(read_hash_request(b"{}").expect("zero is left out"), 0);
+        assert_eq!(std::str::from_utf8(&written).unwrap(), expected);
+        assert_eq!(read_hash_response(&written).unwrap(), response);
+        assert_eq!(read_hash_request(&write_hash_request(3)).unwrap(), 3);
+        assert_eq!(read_hash_request(b"{}").unwrap(), 0);
     }
 }

@@ -1,83 +1,93 @@
-//! Every limit and interval of the peer transport, with its reason. Most are part of the protocol: the other side is
-//! built around the same number.
+//! Size limits, timeouts and intervals of the peer transport. Most are effectively part of the
+//! protocol, because peers assume the same values.
 
 pub use crate::compat::peer_limits::*;
 use std::time::Duration;
 
-/// Messages that wait in one lane of one peer; more are dropped and the peer is reported unreachable. etcd's number.
+/// Maximum number of messages in one send queue. Further messages are dropped and the peer is
+/// reported unreachable. Same as in etcd.
 pub const SEND_QUEUE_MESSAGES_MAX: usize = 4096;
 
-/// Bytes that wait in one lane of one peer: a count alone would allow 4 GiB of entries of 1 MiB.
+/// Maximum bytes in one send queue. The message limit alone would allow 4 GiB of 1 MiB entries.
 pub const SEND_QUEUE_BYTES_MAX: usize = 128 << 20;
 
-/// Messages that wait for a POST to one peer. It carries traffic only while no stream is up.
+/// Maximum number of messages waiting to be sent to one peer by POST, the fallback while no stream
+/// is open.
 pub const PIPELINE_MESSAGES_MAX: usize = 64;
 
-/// POSTs under way at once to one peer.
+/// Maximum number of concurrent POST requests to one peer.
 pub const PIPELINE_WORKERS: usize = 4;
 
-/// Members that talk to us although we do not know them yet; etcd has no limit, we do not trust strangers that far.
+/// Maximum number of tracked senders that are not known members yet. etcd has no limit, but these
+/// senders are untrusted.
 pub const REMOTES_MAX: usize = 32;
 
-/// A message may not be larger than this on any stream: etcd's limit.
+/// Maximum size of a Raft message on any stream. Same as in etcd.
 pub const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 
-/// The message in front of a snapshot may not be larger than this: etcd's limit.
+/// Maximum size of the Raft message that precedes the data of a snapshot. Same as in etcd.
 pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of an image that are handed to the connection at once.
+/// Size of the chunks in which a snapshot is written to the connection.
 pub const SNAPSHOT_SLICE_BYTES: usize = 128 << 10;
 
-/// A snapshot of which the receiver takes no more for this long has failed; it also has this long to store the end of it.
+/// A snapshot transfer fails if it makes no progress for this long. The receiver also has this long
+/// to finish storing the snapshot.
 pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bodies of lease calls: etcd's limit.
+/// Maximum body size of a forwarded lease request. Same as in etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// Answers to small calls (versions, members, hashes): far above what they need.
+/// Maximum size of small responses (versions, members, hashes). Far above their actual size.
 pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// Answers to lease calls, which may list every key of a lease: etcd's limit.
+/// Maximum size of a lease response, which may list all of the lease's keys. Same as in etcd.
 pub const LEASE_RESPONSE_BYTES_MAX: usize = 100 << 20;
 
-/// What a stream's buffer may grow by in one step, whatever length a frame claims to have.
+/// Maximum bytes that a read buffer reserves at once, regardless of the length that a frame
+/// declares.
 pub const BUFFER_STEP_BYTES: usize = 1 << 20;
 
-/// Bytes that a writer encodes into one frame before it lets the connection write.
+/// Number of bytes that a stream encodes into one batch before writing it.
 pub const WRITE_BATCH_BYTES: usize = 256 << 10;
 
-/// Bytes that a reader decodes before it hands the messages over.
+/// Number of bytes that a stream reader buffers before it decodes and delivers the messages.
 pub const READ_BATCH_BYTES: usize = 1 << 20;
 
-/// A connection on which a read or write makes no progress for this long is dead, unless it is configured to last
-/// longer; also how long the answer to a call may take to begin. etcd's number.
+/// Default timeout for a read or write that makes no progress, after which the connection is
+/// considered dead. Also the time allowed for a response to start. Same as in etcd.
 pub const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An idle stream carries a heartbeat this often, so that the reader's [`IO_TIMEOUT`] holds.
+/// Heartbeat interval of a stream. Heartbeats keep an idle stream from reaching the reader's
+/// [`IO_TIMEOUT`].
 pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(5_000_000_000 / 3);
 
-/// Two attempts to open the same stream are at least this far apart, but for the first few.
+/// Interval between attempts to open a stream, once the exponential backoff has reached its cap.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// From the first attempt to the second; that doubles. Members that start together know each other moments apart.
+/// Initial interval of the exponential backoff for opening a stream. It is short because members
+/// that start together become ready moments apart.
 pub const FIRST_REDIAL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Peers are probed this often. It is below [`IO_TIMEOUT`], so that the connection of the probes stays open.
+/// Interval between health probes of a peer. It is below [`IO_TIMEOUT`], so the probe connection
+/// stays open.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
-/// A handshake takes no longer than this, on either side: Go's number.
+/// Timeout for a TLS handshake, on either side. Same as in Go.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections to the peer port at once. A cluster needs about ten for each member.
+/// Maximum number of concurrent connections to the peer port. A cluster needs about ten per member.
 pub const CONNECTIONS_MAX: usize = 1024;
 
-/// Renewals that this member has under way at the leader at once, each on a connection of its own: HTTP/1.1 answers one
-/// request after the other. What the way there and back takes, over this, is how long a renewal of many takes.
+/// Maximum number of lease renewals in flight to the leader. Each needs its own HTTP/1.1
+/// connection, so renewal throughput is at most this number per round trip.
 pub const RENEWALS_MAX: usize = 64;
 
-/// Other client requests (lease TTL queries, promotions) in flight to the leader. Each takes a file
-/// descriptor on both members, and one client connection can carry thousands of them.
+/// Maximum number of other client requests (lease TTL queries, promotions) in flight to the leader.
+/// Each takes a file descriptor on both members, and one client connection can carry thousands of
+/// them.
 pub(crate) const FORWARDED_MAX: usize = 16;
 
-/// A lease call to the leader waits this long for the leader to have applied what it committed: etcd's number.
+/// Time that the leader may take to apply its committed entries before it serves a forwarded lease
+/// request. Same as in etcd.
 pub const LEASE_APPLY_TIMEOUT: Duration = Duration::from_secs(1);

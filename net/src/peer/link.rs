@@ -1,4 +1,5 @@
-//! The link to one peer: its lanes, its pipeline, and the tasks that read from it and look whether it is there.
+//! The link to one peer: its send queues, its POST pipeline, and its stream reader and health probe
+//! tasks.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +20,7 @@ use super::status::{PeerStatus, Status};
 use super::transport::Shared;
 use super::{probe, reader};
 
-/// Everything that belongs to one peer; dropping it ends its tasks and streams.
+/// All transport state for one peer. Dropping it aborts its tasks and ends its streams.
 #[derive(Debug)]
 pub(super) struct Link {
     urls: Vec<String>,
@@ -28,23 +29,23 @@ pub(super) struct Link {
     msgapp: Arc<SendQueue>,
     message: Arc<SendQueue>,
     pub(super) pipeline: Arc<Pipeline>,
-    /// Which processes have opened streams as this member.
+    /// Detects two processes that open streams with this peer's member ID.
     duplicates: Mutex<DuplicateDetector>,
     _tasks: AbortOnDrop,
 }
 
-/// A sender that is no member yet, as far as this one knows; dropping it ends its tasks.
+/// A send-only link to a sender that is not a known member yet. Dropping it aborts its tasks.
 #[derive(Debug)]
 pub(super) struct Remote {
     pub(super) pipeline: Arc<Pipeline>,
     _tasks: AbortOnDrop,
 }
 
-/// Ends its tasks when dropped.
+/// Aborts its tasks when dropped.
 #[derive(Debug)]
 struct AbortOnDrop(Vec<AbortHandle>);
 
-/// The ways to a peer, as far as waking goes.
+/// The route on which a message was queued, which determines the task to wake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
     Stream(Stream),
@@ -52,7 +53,8 @@ pub(super) enum Route {
 }
 
 impl Link {
-    /// Connects to a member: begins to read its streams, and to look whether it is there.
+    /// Creates the link to `member` and spawns its stream readers, pipeline workers and health
+    /// probe.
     pub(super) fn start(shared: &Arc<Shared>, member: MemberId, urls: Vec<String>) -> Self {
         info!(peer = %format_args!("{:x}", member.0), ?urls, "added remote peer");
         let picker = Arc::new(EndpointPicker::default());
@@ -84,7 +86,8 @@ impl Link {
         }
     }
 
-    /// A process opens a stream as this member. Says so if another one has done that since this one did.
+    /// Records that `process` opened a stream as `member`, and logs an error if two processes are
+    /// using that member ID.
     pub(super) fn check_duplicate(&self, member: MemberId, process: &str) {
         let mut duplicates = self
             .duplicates
@@ -100,7 +103,7 @@ impl Link {
         }
     }
 
-    /// Goes on with these URLs.
+    /// Replaces the peer's URLs if they have changed.
     pub(super) fn update(&mut self, urls: Vec<String>) {
         if self.urls != urls {
             self.picker.replace(urls.iter().map(String::as_str));
@@ -108,13 +111,13 @@ impl Link {
         }
     }
 
-    /// The state of the link.
+    /// Returns the link's current status and counters.
     pub(super) fn read_status(&self) -> PeerStatus {
         self.status
             .read(Stream::ALL.map(|stream| self.send_queue(stream).is_attached()))
     }
 
-    /// The lane that the peer drains through this stream.
+    /// Returns the send queue that feeds `stream`.
     pub(super) fn send_queue(&self, stream: Stream) -> &Arc<SendQueue> {
         match stream {
             Stream::MsgApp => &self.msgapp,
@@ -122,10 +125,11 @@ impl Link {
         }
     }
 
-    /// Queues a message on the best way that is open; `None` when it was dropped.
+    /// Queues a message on the first available route: the msgapp stream (appends only), the message
+    /// stream, or the POST pipeline. Returns `None` if the message was dropped.
     pub(super) fn offer(&self, mut message: Message) -> Option<Route> {
         if message.r#type == i32::from(MessageType::MsgSnap) {
-            // A snapshot is more than this message: it has a way of its own.
+            // A snapshot message must travel with its data, through `Transport::send_snapshot`.
             return self.record_drop("a snapshot cannot be sent as a message");
         }
         let is_append = message.r#type == i32::from(MessageType::MsgApp);
@@ -149,7 +153,7 @@ impl Link {
 
     fn record_drop(&self, reason: &str) -> Option<Route> {
         let before = self.status.sent_failures.fetch_add(1, Ordering::Relaxed);
-        // Of a burst, the first and then every thousandth.
+        // Log only the first failure and every thousandth after it.
         if before.is_multiple_of(1000) {
             let peer = self.status.member().0;
             warn!(peer = %format_args!("{peer:x}"), reason, failures = before + 1, "dropped raft message");
@@ -159,7 +163,7 @@ impl Link {
 }
 
 impl Remote {
-    /// A way to answer at these URLs; `None` if none of them is one.
+    /// Starts a POST pipeline to the comma-separated `urls`. Returns `None` if no URL is valid.
     pub(super) fn start(shared: &Arc<Shared>, member: MemberId, urls: &str) -> Option<Self> {
         let picker = Arc::new(EndpointPicker::default());
         picker.replace(urls.split(','));

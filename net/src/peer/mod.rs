@@ -1,16 +1,18 @@
-//! Members talk to each other here, on etcd's peer protocol (rafthttp): HTTP/1.1, two long streams for each direction.
+//! Peer transport that implements etcd's rafthttp protocol: two long-lived HTTP/1.1 streams per
+//! direction.
 //!
 //! ```text
 //!   member A                                   member B
-//!   Transport ── GET /raft/stream/msgapp/A ──► Service       the receiver dials;
-//!       events ◄══ appends from B ════════════ lane msgapp   the answer has no end
+//!   Transport ── GET /raft/stream/msgapp/A ──► Service              the receiver dials;
+//!       events ◄══ appends from B ════════════ msgapp send queue    the response is unbounded
 //!   Transport ── GET /raft/stream/message/A ─► Service
-//!       events ◄══ everything else from B ════ lane message
+//!       events ◄══ everything else from B ════ message send queue
 //!   (and the same from B to A)
 //! ```
 //!
-//! [`Transport`] owns the links and sends, [`Service`] answers the peer port, [`PeerClient`] makes single calls. They
-//! move messages and never look into them further than type, sender and receiver. All limits are in [`limits`].
+//! [`Transport`] owns the links to peers and sends messages, [`Service`] serves the peer port, and
+//! [`PeerClient`] makes one-off requests. They inspect only the type, sender and recipient of a
+//! Raft message. All limits are in [`limits`].
 
 pub mod limits;
 

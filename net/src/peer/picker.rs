@@ -1,4 +1,4 @@
-//! Which of a peer's URLs is used at the moment.
+//! Round-robin failover among the URLs of one peer.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -6,7 +6,7 @@ use tracing::warn;
 
 use super::endpoint::Endpoint;
 
-/// The endpoints of a peer and which of them is used at the moment.
+/// A peer's endpoints, one of which is current.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointPicker {
     state: Mutex<PickerState>,
@@ -15,12 +15,12 @@ pub(crate) struct EndpointPicker {
 #[derive(Debug, Default)]
 struct PickerState {
     endpoints: Vec<Endpoint>,
-    /// Below the length, unless there is none.
+    /// Index of the current endpoint. In bounds unless `endpoints` is empty.
     current: usize,
 }
 
 impl EndpointPicker {
-    /// Uses these from now on; what does not parse is left out, with a warning.
+    /// Replaces the endpoints. Invalid URLs are skipped with a warning.
     pub(super) fn replace<'a>(&self, urls: impl Iterator<Item = &'a str>) {
         let parsed = urls.map(|url| {
             Endpoint::parse(url).inspect_err(|error| warn!(%error, "ignored invalid peer URL"))
@@ -31,13 +31,13 @@ impl EndpointPicker {
         };
     }
 
-    /// The one in use; `None` if there is none at all.
+    /// Returns the current endpoint, or `None` if the peer has no valid URL.
     pub(crate) fn pick(&self) -> Option<Endpoint> {
         let state = self.lock();
         state.endpoints.get(state.current).cloned()
     }
 
-    /// Goes on to the next endpoint, if this one is still the one in use.
+    /// Fails over to the next endpoint if `endpoint` is still the current one.
     pub(crate) fn mark_unreachable(&self, endpoint: &Endpoint) {
         let mut state = self.lock();
         if state.endpoints.get(state.current) == Some(endpoint) {
@@ -45,13 +45,13 @@ impl EndpointPicker {
         }
     }
 
-    /// All of them.
+    /// Returns all of the peer's endpoints.
     pub(crate) fn all(&self) -> Vec<Endpoint> {
         self.lock().endpoints.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, PickerState> {
-        // Both fields are replaced together.
+        // Poisoning is harmless: both fields are replaced together.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

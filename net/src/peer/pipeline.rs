@@ -1,4 +1,5 @@
-//! The way to a peer while it has opened no stream to us: each message is a POST of its own.
+//! Fallback route that sends each Raft message in its own POST request while the peer has no stream
+//! open. etcd calls this the pipeline.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -18,7 +19,7 @@ use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
 
-/// A short queue that a few workers empty.
+/// A small bounded queue of messages, drained by several [`Worker`] tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
     queue: Mutex<VecDeque<Message>>,
@@ -26,7 +27,7 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Queues a message without waking a task; false when there is no room.
+    /// Queues a message without waking a worker. Returns `false` if the queue is full.
     pub(crate) fn offer(&self, message: Message) -> bool {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let has_capacity = queue.len() < PIPELINE_MESSAGES_MAX;
@@ -36,7 +37,7 @@ impl Pipeline {
         has_capacity
     }
 
-    /// Wakes a worker, which wakes the next if there is more.
+    /// Wakes one worker, which wakes another if more messages are queued.
     pub(crate) fn wake(&self) {
         self.not_empty.notify_one();
     }
@@ -58,7 +59,7 @@ impl Pipeline {
     }
 }
 
-/// One of the tasks that POST.
+/// A task that takes messages from the pipeline and sends each in a POST request.
 #[derive(Clone, Debug)]
 pub(crate) struct Worker {
     pub(crate) shared: Arc<Shared>,

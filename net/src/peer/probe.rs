@@ -1,4 +1,4 @@
-//! Asks a peer regularly whether it is there, and how long the way to it and back takes.
+//! Periodic health probe that checks whether a peer is up and measures the round-trip time.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,10 +14,10 @@ use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::Shared;
 
-/// The path that answers probes.
+/// HTTP path of the probe endpoint.
 pub(crate) const PATH: &str = "/raft/probing";
 
-/// The answer to a probe.
+/// JSON body of a probe response.
 #[derive(Debug, Serialize, Deserialize)]
 struct Health {
     #[serde(rename = "OK")]
@@ -26,7 +26,7 @@ struct Health {
     now: String,
 }
 
-/// The body of an answer given now.
+/// Returns the body of a probe response, with the current time.
 pub(crate) fn response_body() -> Vec<u8> {
     let since_epoch = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -35,12 +35,12 @@ pub(crate) fn response_body() -> Vec<u8> {
         ok: true,
         now: rfc3339(since_epoch.as_secs(), since_epoch.subsec_nanos()),
     };
-    let mut body = serde_json::to_vec(&health).expect("two plain fields");
+    let mut body = serde_json::to_vec(&health).expect("a probe response always serializes");
     body.push(b'\n');
     body
 }
 
-/// Probes until it is aborted.
+/// Probes the peer every `PROBE_INTERVAL` until the task is aborted.
 pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status: Arc<Status>) {
     loop {
         let started = Instant::now();
@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
     }
 }
 
-/// Seconds and nanoseconds since 1970 as Go reads them: `2006-01-02T15:04:05.000000000Z`.
+/// Formats a Unix time as RFC 3339, which Go can parse: `2006-01-02T15:04:05.000000000Z`.
 fn rfc3339(seconds: u64, nanoseconds: u32) -> String {
     let (days, second_of_day) = (seconds / 86_400, seconds % 86_400);
     let (hour, minute, second) = (
@@ -74,7 +74,8 @@ fn rfc3339(seconds: u64, nanoseconds: u32) -> String {
         second_of_day / 60 % 60,
         second_of_day % 60,
     );
-    // Days since 1 March of year 0, so that a leap day is the last of its year; eras of 400 years repeat.
+    // Count days from March 1 of year 0, so that a leap day is the last day of its year. The
+    // calendar repeats every 400 years (an era).
     let days = days + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);
     let year_of_era =

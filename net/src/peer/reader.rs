@@ -1,4 +1,4 @@
-//! The stream that this member opens to a peer and reads the peer's messages from.
+//! Stream reader: dials a peer, decodes its Raft messages, and reconnects with exponential backoff.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +25,7 @@ use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
 
-/// Keeps one stream from one peer open.
+/// A task that keeps one inbound stream from one peer open.
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) shared: Arc<Shared>,
@@ -65,7 +65,8 @@ impl Reader {
                 }
                 Err(error) => {
                     let reason = error.to_string();
-                    // A peer that is down refuses ten times a second for the same reason.
+                    // A peer that is down fails ten dials per second, so log only when the error
+                    // changes.
                     if reason != last_error {
                         self.log_dial_error(&error);
                         last_error.clone_from(&reason);
@@ -78,7 +79,8 @@ impl Reader {
         }
     }
 
-    /// In etcd's words where scripts look for them.
+    /// Logs a failed dial. A cluster ID mismatch uses etcd's log message, because scripts search
+    /// for it.
     fn log_dial_error(&self, error: &CallError) {
         let (peer, stream) = (format!("{:x}", self.peer.0), self.stream.name());
         if error.is_from_other_cluster() {
@@ -145,7 +147,7 @@ impl Reader {
         hex(self.peer.0)
     }
 
-    /// Hands over what arrives until the stream breaks; returns why it did.
+    /// Delivers incoming messages until the stream breaks, and returns the reason.
     async fn read(&self, mut body: Incoming) -> String {
         let mut decoder = Decoder::new(self.stream, self.shared.identity.member, self.peer);
         let mut buffer = BytesMut::new();
@@ -162,7 +164,8 @@ impl Reader {
         }
     }
 
-    /// Waits for bytes, then takes all that have arrived, up to one batch.
+    /// Waits for data, then appends everything that is ready to `buffer`, up to about
+    /// `READ_BATCH_BYTES`.
     async fn fill(&self, body: &mut Incoming, buffer: &mut BytesMut) -> Result<(), String> {
         let before = buffer.len();
         let mut next = timeout(self.shared.config.read_timeout, body.frame())
@@ -203,7 +206,8 @@ impl Reader {
     }
 }
 
-/// From each attempt to the next, without end.
+/// Returns the infinite sequence of intervals between dial attempts: exponential backoff with a
+/// cap.
 fn redial_intervals() -> impl Iterator<Item = Duration> {
     let next = |last: &Duration| Some((*last * 2).min(REDIAL_INTERVAL));
     std::iter::successors(Some(FIRST_REDIAL_INTERVAL), next)

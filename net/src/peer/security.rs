@@ -1,7 +1,7 @@
-//! TLS between members: which may connect, and how this one connects to others.
+//! TLS for inbound and outbound peer connections.
 //!
-//! Members are servers and clients of each other with the same settings, as in etcd: the authorities and the allowed
-//! names apply to members that connect and to members that are dialled.
+//! As in etcd, a member uses the same settings as a server and as a client: the CAs and the allowed
+//! names apply in both directions.
 
 use std::fmt;
 use std::io;
@@ -15,12 +15,12 @@ pub use self::real::PeerTls;
 #[cfg(madsim)]
 pub use self::simulated::PeerTls;
 
-/// What carries the bytes once both sides have shaken hands.
+/// A bidirectional byte stream.
 pub(super) trait Duplex: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Duplex for T {}
 
-/// A connection after its handshake.
+/// A connection that has completed its TLS handshake.
 pub(super) type Secured = Box<dyn Duplex>;
 
 #[cfg(not(madsim))]
@@ -32,24 +32,25 @@ mod real {
     use super::*;
     use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
 
-    /// The peers' part of HTTP: streams are answers without end, one a connection.
+    /// ALPN protocol ID for peers. They use HTTP/1.1, with one connection per stream.
     const ALPN_HTTP1: &str = "http/1.1";
 
-    /// How members recognise each other.
+    /// The TLS configuration with which members authenticate each other.
     #[derive(Clone, Debug)]
     pub struct PeerTls {
         info: TlsInfo,
-        /// None without a certificate: such a member cannot be listened to by TLS, but can dial.
+        /// `None` if no certificate is configured. The member can then dial over TLS, but not
+        /// listen.
         server: Option<ServerTls>,
-        /// Made when it is needed: the system's authorities are many.
+        /// Built lazily, because loading the system's CAs is slow.
         client: Arc<OnceLock<ClientTls>>,
     }
 
     impl PeerTls {
-        /// Reads all files that are named.
+        /// Loads the certificate, key and CA files in `info`.
         ///
         /// # Errors
-        /// With etcd's message when they are of no use.
+        /// If a file is unreadable or invalid. The message matches etcd's.
         pub fn new(info: TlsInfo) -> Result<Self, TlsError> {
             let server = if info.is_empty() {
                 None
@@ -68,7 +69,7 @@ mod real {
             Ok(peer_tls)
         }
 
-        /// Whether peers may connect by TLS.
+        /// Returns whether this member has a certificate and can therefore accept TLS connections.
         pub fn can_listen(&self) -> bool {
             self.server.is_some()
         }
@@ -81,7 +82,7 @@ mod real {
             Ok(self.client.get_or_init(|| client).clone())
         }
 
-        /// Shakes hands with a member that has connected; logs a rejected one in etcd's words.
+        /// Performs the server side of the TLS handshake. A failure is logged with etcd's message.
         pub(in super::super) async fn accept(
             &self,
             stream: Stream,
@@ -100,7 +101,7 @@ mod real {
             }
         }
 
-        /// Shakes hands with the member at `host`.
+        /// Performs the client side of the TLS handshake with the member at `host`.
         pub(in super::super) async fn connect(
             &self,
             host: &str,
@@ -117,7 +118,7 @@ mod real {
     fn log_rejected(remote: Remote, error: &io::Error) {
         let message = tls::reason(error);
         const REJECTED: &str = "rejected connection on peer endpoint";
-        // A probe that only looks whether the port is open.
+        // An immediate EOF is usually a TCP health check, so log it at debug level.
         if error.kind() == io::ErrorKind::UnexpectedEof {
             debug!("remote-addr" = %remote, error = message, "{REJECTED}");
         } else {
@@ -130,7 +131,7 @@ mod real {
 mod simulated {
     use super::*;
 
-    /// There is no TLS in the simulation.
+    /// Stub for the madsim build, which has no TLS.
     #[derive(Clone, Debug)]
     pub enum PeerTls {}
 

@@ -1,13 +1,14 @@
-//! One lane to one peer: a bounded queue, and the response body through which the peer's stream drains it.
+//! Bounded send queue for one stream to one peer, and the HTTP response body that drains it.
 //!
 //! ```text
-//! send() ──> Lane.queue ──poll_frame──> one buffer of many frames ──> hyper ──> one write
-//!                 │ full: refused, the caller reports the peer unreachable
-//!                 └ no stream attached: refused, the caller takes the next way
+//! send() ──> SendQueue ──poll_frame──> one buffer of many frames ──> hyper ──> one write
+//!                 │ full: dropped; the caller reports the peer unreachable
+//!                 └ no stream attached: returned; the caller tries the next route
 //! ```
 //!
-//! A lane has at most one reader: the stream that attached last. An older one ends when it is polled next. What a
-//! stream leaves behind when it breaks is thrown away, since raft repeats what matters, and is reported once.
+//! Only the most recently attached stream drains a queue; an older stream ends at its next poll.
+//! When a stream breaks, its unsent messages are discarded and the loss is reported once. Raft
+//! retransmits whatever is still needed.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -38,15 +39,15 @@ pub(crate) struct SendQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Empty while no stream is attached.
+    /// Messages waiting to be sent. Empty while no stream is attached.
     queue: VecDeque<Queued>,
-    /// Encoded bytes of the queue.
+    /// Total encoded size of the queued messages.
     bytes: usize,
-    /// The attachment that may drain the queue; 0 is none.
+    /// ID of the attachment that may drain the queue, or 0 if no stream is attached.
     attached: u64,
-    /// The newest attachment there ever was.
+    /// The most recently assigned attachment ID.
     last_attachment: u64,
-    /// Wakes the attached body.
+    /// Waker of the attached response body.
     waker: Option<Waker>,
 }
 
@@ -56,17 +57,17 @@ struct Queued {
     bytes: usize,
 }
 
-/// What became of a message that was offered to a lane.
+/// The result of [`SendQueue::offer`].
 #[derive(Debug)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "the message came by value and goes on by value"
+    reason = "boxing the returned message would add an allocation"
 )]
 pub(crate) enum OfferResult {
     Queued,
-    /// The lane is full; the message is gone.
+    /// The queue is full, and the message was dropped.
     Full,
-    /// No stream is attached; try the next way.
+    /// No stream is attached. The message is returned so that the caller can try another route.
     Detached(Message),
 }
 
@@ -78,14 +79,15 @@ impl SendQueue {
         }
     }
 
-    /// Queues a message without waking a task: [`Self::wake`] follows once per batch.
+    /// Queues a message without waking the stream. Call [`Self::wake`] once per batch.
     pub(crate) fn offer(&self, message: Message) -> OfferResult {
         let mut state = self.lock();
         if state.attached == 0 {
             return OfferResult::Detached(message);
         }
         let bytes = message.encoded_len();
-        // One message may exceed the bytes on its own, or it could never be sent.
+        // An empty queue accepts even a message above the byte limit, which could otherwise never
+        // be sent.
         let full = state.queue.len() >= SEND_QUEUE_MESSAGES_MAX
             || state.bytes.saturating_add(bytes) > SEND_QUEUE_BYTES_MAX;
         if full && !state.queue.is_empty() {
@@ -108,7 +110,7 @@ impl SendQueue {
         self.lock().attached != 0
     }
 
-    /// Ends the attached stream and forgets what waits.
+    /// Ends the attached stream and discards the queued messages.
     pub(crate) fn close(&self) {
         {
             let mut state = self.lock();
@@ -118,7 +120,8 @@ impl SendQueue {
         self.wake();
     }
 
-    /// Makes a body that drains this lane from now on; what the stream before it left is thrown away.
+    /// Attaches a new stream and returns its response body. Messages that the previous stream had
+    /// not sent are discarded.
     pub(crate) fn attach(self: &Arc<Self>, status: Arc<Status>, on_lost: OnLost) -> SendQueueBody {
         let attachment = {
             let mut state = self.lock();
@@ -139,7 +142,7 @@ impl SendQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that runs under this lock leaves the state half done.
+        // Poisoning is harmless: no critical section leaves the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -151,22 +154,24 @@ impl State {
     }
 }
 
-/// Called once when a stream breaks with messages on it.
+/// Callback that runs once when a stream breaks with unsent messages.
 pub(crate) type OnLost = Box<dyn Fn() + Send + Sync>;
 
-/// The body of the answer to a stream request; lives as long as the stream.
+/// The response body of a peer's stream request. It yields queued Raft messages and heartbeats
+/// until the stream ends.
 pub struct SendQueueBody {
     send_queue: Arc<SendQueue>,
     attachment: u64,
     status: Arc<Status>,
     on_lost: OnLost,
-    /// Taken from the queue and not yet encoded.
+    /// Messages taken from the queue but not yet encoded.
     pending: VecDeque<Queued>,
     heartbeat: Pin<Box<Sleep>>,
 }
 
 impl SendQueueBody {
-    /// Moves the queue here; false when another stream has taken the lane, or when the lane was closed.
+    /// Moves the queued messages into `pending` if it is empty, and registers the waker. Returns
+    /// `false` if the queue was closed or another stream has attached.
     fn refill(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.send_queue.lock();
         if state.attached != self.attachment {
@@ -180,7 +185,7 @@ impl SendQueueBody {
         true
     }
 
-    /// Encodes what was taken, up to one batch.
+    /// Encodes pending messages into `out` until the batch reaches `WRITE_BATCH_BYTES`.
     fn encode(&mut self, out: &mut BytesMut) {
         let batch = self.pending.iter().scan(0, |total, queued| {
             let before = *total;
@@ -279,18 +284,15 @@ mod tests {
         }
     }
 
-    /// The indexes in the next frame of the body; `None` when there is none yet.
+    /// Returns the Raft indexes of the messages in the body's next frame, or `None` if no frame is
+    /// ready.
     fn indexes(body: &mut SendQueueBody) -> Option<Vec<u64>> {
-        let frame = body
-            .frame()
-            .now_or_never()?
-            .expect("not the end")
-            .expect("infallible");
-        let mut buffer = BytesMut::from(frame.into_data().expect("data"));
+        let frame = body.frame().now_or_never()?.unwrap().unwrap();
+        let mut buffer = BytesMut::from(frame.into_data().unwrap());
         let mut messages = Vec::new();
         Decoder::new(Stream::MsgApp, MemberId(2), MemberId(1))
             .decode(&mut buffer, &mut messages)
-            .expect("own frames");
+            .unwrap();
         Some(messages.iter().map(|message| message.index).collect())
     }
 
@@ -338,7 +340,7 @@ mod tests {
         assert_eq!(
             lost.load(Ordering::Relaxed),
             1,
-            "one report for all that was lost"
+            "the loss is reported exactly once"
         );
     }
 
@@ -347,7 +349,7 @@ mod tests {
         let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
         let (mut old, _) = attach(&send_queue);
         let (mut new, _) = attach(&send_queue);
-        assert!(old.frame().now_or_never().expect("ended").is_none());
+        assert!(old.frame().now_or_never().unwrap().is_none());
         drop(old);
         assert!(matches!(send_queue.offer(message(7)), OfferResult::Queued));
         assert_eq!(indexes(&mut new), Some(vec![7]));
@@ -358,12 +360,8 @@ mod tests {
         let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
         let (mut body, _) = attach(&send_queue);
         let start = Instant::now();
-        let frame = body
-            .frame()
-            .await
-            .expect("not the end")
-            .expect("infallible");
-        assert_eq!(frame.into_data().expect("data").as_ref(), [0]);
+        let frame = body.frame().await.unwrap().unwrap();
+        assert_eq!(frame.into_data().unwrap().as_ref(), [0]);
         assert!(start.elapsed() >= STREAM_HEARTBEAT);
     }
 }

@@ -1,11 +1,11 @@
-//! Snapshots: one POST, the message first and then the image as it is.
+//! Snapshot transfer: one streaming POST that carries a Raft message followed by the snapshot file.
 //!
 //! ```text
-//!   u64 length (big endian) | raftpb.Message (MsgSnap) | image ... to the end of the body
+//!   u64 length (big endian) | raftpb.Message (MsgSnap) | snapshot ... to the end of the body
 //! ```
 //!
-//! An image may be gigabytes: what is sent are slices of a mapped file, and what comes in is handed on piece by piece.
-//! Nothing here looks into an image.
+//! A snapshot can be gigabytes in size, so the sender writes slices of a memory-mapped file and the
+//! receiver passes on one chunk at a time. This module treats the file as opaque bytes.
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -32,19 +32,19 @@ use super::limits::{
     SNAPSHOT_STALL_TIMEOUT,
 };
 
-/// The client that snapshots go through.
+/// HTTP client for sending snapshots.
 pub(crate) type SnapshotClient = Client<Connector, SnapshotBody>;
 
-/// What a snapshot's bytes are called.
+/// Content type of a snapshot request.
 const OCTET_STREAM: &str = "application/octet-stream";
 
-/// The body of the POST.
+/// The streaming request body of a snapshot transfer.
 #[derive(Debug)]
 pub(crate) struct SnapshotBody {
-    /// Length and message, until they were sent.
+    /// The length prefix and the Raft message. `None` once they have been sent.
     head: Option<Bytes>,
     snapshot: Bytes,
-    /// Counts the slices that were taken.
+    /// Number of chunks that the connection has consumed, used to detect a stalled transfer.
     progress: Arc<AtomicU64>,
 }
 
@@ -68,7 +68,8 @@ impl Body for SnapshotBody {
     }
 }
 
-/// Sends a snapshot and waits until the peer has stored it. Gives up when nothing moves for [`SNAPSHOT_PATIENCE`].
+/// Sends a snapshot and waits until the peer has stored it. Fails if the transfer makes no progress
+/// for [`SNAPSHOT_STALL_TIMEOUT`].
 pub(crate) async fn send(
     client: &SnapshotClient,
     uri: Uri,
@@ -78,7 +79,7 @@ pub(crate) async fn send(
 ) -> Result<(), CallError> {
     let mut head = BytesMut::new();
     head.put_u64(message.encoded_len() as u64);
-    message.encode(&mut head).expect("the buffer grows");
+    message.encode(&mut head).expect("BytesMut grows as needed");
     let progress = Arc::new(AtomicU64::new(0));
     let body = SnapshotBody {
         head: Some(head.freeze()),
@@ -108,7 +109,7 @@ pub(crate) async fn send(
     .into_error())
 }
 
-/// Ends when nothing has moved for too long.
+/// Completes once `progress` has not changed for a whole `SNAPSHOT_STALL_TIMEOUT`.
 async fn wait_for_stall(progress: &AtomicU64) {
     let mut previous = 0;
     loop {
@@ -121,11 +122,11 @@ async fn wait_for_stall(progress: &AtomicU64) {
     }
 }
 
-/// The body of a snapshot that comes in: first the message, then the image.
+/// Reader for the body of a snapshot request: a Raft message followed by the snapshot file.
 #[derive(Debug)]
 pub struct IncomingSnapshot<B> {
     body: B,
-    /// What came and was not taken.
+    /// Bytes received but not yet consumed.
     buffer: BytesMut,
 }
 
@@ -139,7 +140,7 @@ where
         Self { body, buffer }
     }
 
-    /// The message in front of the image.
+    /// Reads the Raft message that precedes the snapshot data.
     pub(crate) async fn message(&mut self) -> Result<Message, String> {
         self.fill(8).await?;
         let length = usize::try_from(self.buffer.get_u64()).unwrap_or(usize::MAX);
@@ -160,7 +161,7 @@ where
         Ok(())
     }
 
-    /// The next part of the image; `None` at its end. A body that breaks off is an error.
+    /// Returns the next chunk of snapshot data, or `None` at the end. A truncated body is an error.
     pub async fn next(&mut self) -> Result<Option<Bytes>, String> {
         if self.buffer.is_empty() {
             self.read().await

@@ -1,4 +1,4 @@
-//! What is known about the link to one peer: whether it works, since when, and what went over it.
+//! Health and traffic counters of the link to one peer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use quorate_core::MemberId;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-/// Live counters of a link, shared by everything that works on it.
+/// Live health and counters of one link, shared by all of its tasks.
 #[derive(Debug)]
 pub(crate) struct Status {
     member: MemberId,
@@ -28,30 +28,32 @@ struct LinkHealth {
     healthy: bool,
 }
 
-/// The link to one peer at one moment, for metrics and for the checks before a change of membership.
+/// A point-in-time copy of one link's status, used for metrics and for the safety checks before a
+/// membership change.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerStatus {
-    /// The peer.
+    /// The peer's member ID.
     pub member: MemberId,
-    /// When the link became active; `None` while it is not.
+    /// The time at which the link became active, or `None` if it is inactive.
     pub active_since: Option<Instant>,
-    /// Which of the two streams the peer has opened, so that messages to it take them: msgapp, message.
+    /// Whether the peer has opened the msgapp stream and the message stream, in that order. These
+    /// streams carry messages to the peer.
     pub streams: [bool; 2],
-    /// The round trip of the last probe that was answered.
+    /// Round-trip time of the last successful probe.
     pub round_trip: Option<Duration>,
-    /// Probes answered so far: a change says that `round_trip` is new.
+    /// Number of successful probes. A change means that `round_trip` holds a new sample.
     pub probes: u64,
-    /// Whether the last probe was answered.
+    /// Whether the last probe succeeded.
     pub healthy: bool,
-    /// Bytes of raft messages sent.
+    /// Total bytes of Raft messages sent.
     pub sent_bytes: u64,
-    /// Bytes of raft messages received.
+    /// Total bytes of Raft messages received.
     pub received_bytes: u64,
-    /// Messages or streams that could not be delivered.
+    /// Number of send failures: undelivered messages, and streams that broke with unsent messages.
     pub sent_failures: u64,
-    /// Streams that broke while they were read.
+    /// Number of inbound streams that broke.
     pub received_failures: u64,
-    /// How often the link went from active to inactive.
+    /// Number of transitions from active to inactive.
     pub disconnects: u64,
 }
 
@@ -72,7 +74,7 @@ impl Status {
         self.member
     }
 
-    /// Something arrived at the peer or came from it.
+    /// Marks the link active, after a successful send or a new stream.
     pub(crate) fn activate(&self) {
         let mut link = self.lock();
         if link.active_since.is_none() {
@@ -81,7 +83,7 @@ impl Status {
         }
     }
 
-    /// Something on the link failed.
+    /// Marks the link inactive after a failure. `source` names the stream or route that failed.
     pub(crate) fn deactivate(&self, source: &str, reason: &str) {
         let peer = format_args!("{:x}", self.member.0);
         let error = format_args!("{source}: {reason}");
@@ -120,7 +122,7 @@ impl Status {
     }
 
     fn lock(&self) -> MutexGuard<'_, LinkHealth> {
-        // Plain fields, each set at once.
+        // Poisoning is harmless: the fields are independent values.
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,16 +1,16 @@
-//! The links to all other members.
+//! Best-effort delivery of Raft messages, over one link per peer.
 //!
 //! ```text
-//!                    ┌ lane msgapp  ──┐ drained by the streams that the peer opened to us (service)
-//! send() ── link ────┼ lane message ──┘
-//!                    └ pipeline: POST /raft, while no stream is up
+//!                    ┌ msgapp send queue  ──┐ drained by the streams that the peer opened
+//! send() ── link ────┼ message send queue ──┘ (see `service`)
+//!                    └ pipeline: POST /raft, while no stream is open
 //!
-//! events ◄── two readers per peer: the streams that we opened to it
-//!        ◄── POST /raft from the peer (service)
+//! events ◄── two readers per peer: the streams that this member opened
+//!        ◄── POST /raft from the peer (see `service`)
 //! ```
 //!
-//! Delivery is best effort: whatever cannot be delivered is dropped and the peer reported unreachable, and raft sends
-//! again. Within one lane the order of messages is kept; between lanes there is none.
+//! An undeliverable message is dropped and the peer is reported unreachable, so that Raft
+//! retransmits. Messages stay in order within one stream, but not across streams.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,48 +41,49 @@ use super::send_queue::SendQueueBody;
 use super::snapshot::{self, SnapshotClient};
 use super::status::PeerStatus;
 
-/// What the transport tells the member.
+/// An event that the transport reports to the local member.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "a received message is the usual case"
 )]
 pub enum PeerEvent {
-    /// A message arrived.
+    /// A Raft message arrived.
     Received {
-        /// The sender, as the message names it.
+        /// The sender, taken from the message's `from` field.
         from: MemberId,
-        /// The message; it is addressed to this member.
+        /// The message, which is addressed to this member.
         message: Message,
     },
-    /// Something sent to this peer was lost.
+    /// At least one message to this peer was lost.
     Unreachable(MemberId),
-    /// A peer says that this member has been removed from the cluster. It must stop.
+    /// A peer reports that this member was removed from the cluster. This member must stop.
     Removed {
-        /// The member that says so.
+        /// The peer that reported the removal.
         by: MemberId,
     },
 }
 
-/// For so long what was sent to a member before its removal may still reach it.
+/// Time for which the link to a removed member stays open, so that queued messages can still reach
+/// it.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The links to all other members. Dropping it ends them.
+/// Sends and receives Raft messages over links to all other members. Dropping it closes the links.
 #[derive(Debug)]
 pub struct Transport {
     shared: Arc<Shared>,
     peers: Mutex<Peers>,
     snapshots: SnapshotClient,
-    /// Places for renewals at the leader.
+    /// Permits that limit concurrent lease renewals forwarded to the leader.
     renewals: Semaphore,
     /// Permits for other requests to the leader, which must not delay renewals.
     forwarded: Semaphore,
 }
 
-/// What every task of the transport needs.
+/// State shared by all tasks of the transport.
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
-    /// The headers of every request to a peer.
+    /// The identity headers for requests to peers.
     pub(crate) headers: HeaderMap,
     pub(crate) client: PeerClient,
     pub(crate) config: TransportConfig,
@@ -93,15 +94,15 @@ pub(crate) struct Shared {
 #[derive(Debug, Default)]
 struct Peers {
     members: BTreeMap<MemberId, Link>,
-    /// Senders that this member does not know yet; they are answered by POST only.
+    /// Senders that are not known members yet. Replies to them are sent only by POST.
     remotes: BTreeMap<MemberId, Remote>,
 }
 
 impl Transport {
-    /// A transport without peers. Its tasks run on `runtime`.
+    /// Creates a transport without peers, whose tasks run on `runtime`.
     ///
-    /// `events` is called with batches, from those tasks, from connections and from [`Self::send`]. It must not block;
-    /// when it cannot take more it may drop what it was given.
+    /// `events` receives batches of events from those tasks, from connection handlers and from
+    /// [`Self::send`]. It must not block, and it may drop events when overloaded.
     pub fn new(
         identity: Identity,
         config: TransportConfig,
@@ -128,23 +129,23 @@ impl Transport {
         }
     }
 
-    /// This member, as peers see it.
+    /// Returns the identity that this member presents to its peers.
     pub fn identity(&self) -> &Identity {
         &self.shared.identity
     }
 
-    /// How connections are made and watched.
+    /// Returns the settings for peer connections.
     pub(crate) fn config(&self) -> &TransportConfig {
         &self.shared.config
     }
 
-    /// For calls to URLs that need not belong to a peer.
+    /// Returns a client for requests to any peer URL, including URLs of unknown members.
     pub fn client(&self) -> &PeerClient {
         &self.shared.client
     }
 
-    /// Connects to exactly these members. Links to those that stay are not disturbed; those that go get what was sent to
-    /// them before, the news of their removal above all.
+    /// Sets the list of peers. Links to remaining peers are kept. A removed peer's link closes
+    /// after a grace period, so that it can still receive queued messages and learn of its removal.
     pub fn update_peers(&self, wanted: Vec<Peer>) {
         let mut peers = self.lock();
         let is_wanted = |member: &MemberId| wanted.iter().any(|peer| peer.member == *member);
@@ -176,8 +177,8 @@ impl Transport {
         }
     }
 
-    /// Sends without waiting. Each lane that got something is woken once; what has no room, and what goes to a peer
-    /// that cannot be reached, is dropped and reported as [`PeerEvent::Unreachable`].
+    /// Queues messages without blocking, and wakes each affected route once. If a queue is full or
+    /// a peer is unreachable, the message is dropped and [`PeerEvent::Unreachable`] is reported.
     pub fn send(&self, messages: Vec<(MemberId, Message)>) {
         let mut to_wake: Vec<(MemberId, Route)> = Vec::new();
         let mut dropped: Vec<MemberId> = Vec::new();
@@ -205,8 +206,8 @@ impl Transport {
             .deliver(dropped.into_iter().map(PeerEvent::Unreachable).collect());
     }
 
-    /// Sends a snapshot beside everything else: the message, then the image. `done` is told whether the peer has stored
-    /// all of it.
+    /// Sends `message` and the snapshot data in a background task, concurrently with other traffic.
+    /// Calls `done` with whether the peer stored the complete snapshot.
     pub fn send_snapshot(
         &self,
         to: MemberId,
@@ -248,7 +249,7 @@ impl Transport {
         });
     }
 
-    /// The state of the link to each peer.
+    /// Returns the status of the link to each peer.
     pub fn statuses(&self) -> Vec<PeerStatus> {
         self.lock()
             .members
@@ -257,7 +258,8 @@ impl Transport {
             .collect()
     }
 
-    /// Asks every peer for its versions; `None` for those that do not answer.
+    /// Queries the versions of all peers concurrently. The result is `None` for a peer that does
+    /// not respond.
     pub async fn peer_versions(&self) -> Vec<(MemberId, Option<Versions>)> {
         let peers: Vec<_> = self
             .lock()
@@ -279,7 +281,8 @@ impl Transport {
         join_all(calls).await
     }
 
-    /// Has the leader promote a learner; the members after it. `token` is that of the caller.
+    /// Forwards a learner promotion to the leader and returns the updated member list. `token` is
+    /// the requesting client's auth token.
     pub async fn promote(
         &self,
         leader: MemberId,
@@ -294,16 +297,21 @@ impl Transport {
         .await
     }
 
-    /// Renews a lease at the leader; the TTL in seconds.
+    /// Forwards a lease renewal to the leader and returns the TTL in seconds.
     pub async fn lease_renew(&self, leader: MemberId, id: LeaseId) -> Result<i64, CallError> {
-        let _permit = self.renewals.acquire().await.expect("it is never closed");
+        let _permit = self
+            .renewals
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         self.call_with_failover(leader, |client, endpoint| async move {
             client.lease_renew(&endpoint, id).await
         })
         .await
     }
 
-    /// Asks the leader for the remaining time of a lease and, if `keys`, for its keys.
+    /// Queries the leader for the remaining TTL of a lease, and for its attached keys if `keys` is
+    /// set.
     pub async fn lease_time_to_live(
         &self,
         leader: MemberId,
@@ -317,7 +325,8 @@ impl Transport {
         .await
     }
 
-    /// Times out, so that requests queued for an unresponsive leader can move on to its successor.
+    /// Acquires a permit to forward a request to the leader. Times out, so that requests queued for
+    /// an unresponsive leader can be retried at its successor.
     async fn forwarding_permit(&self) -> Result<SemaphorePermit<'_>, CallError> {
         let permit = tokio::time::timeout(IO_TIMEOUT, self.forwarded.acquire()).await;
         Ok(permit
@@ -325,7 +334,7 @@ impl Transport {
             .expect("the semaphore is never closed"))
     }
 
-    /// Asks a member at one endpoint after the other, until one can be reached.
+    /// Runs `call` against each of the member's endpoints in turn, until one is reachable.
     async fn call_with_failover<T, F>(
         &self,
         member: MemberId,
@@ -344,7 +353,7 @@ impl Transport {
         result
     }
 
-    /// The endpoints of a peer; none when it is unknown.
+    /// Returns the endpoints of a peer, or an empty list if the peer is unknown.
     pub fn endpoints(&self, member: MemberId) -> Vec<Endpoint> {
         self.lock()
             .members
@@ -361,7 +370,8 @@ impl Transport {
         self.lock().members.contains_key(&member)
     }
 
-    /// A body that carries a lane to `from`, which has opened the stream; `None` for a member that we do not know.
+    /// Attaches a stream that `from` has opened to its send queue, and returns the response body.
+    /// Returns `None` if `from` is not a known member.
     pub(crate) fn attach(&self, from: MemberId, stream: Stream) -> Option<SendQueueBody> {
         let peers = self.lock();
         let link = peers.members.get(&from)?;
@@ -374,14 +384,15 @@ impl Transport {
         )
     }
 
-    /// Remembers which process opens streams as a member.
+    /// Records the process that opened a stream as `from`, to detect two processes with the same
+    /// member ID.
     pub(crate) fn check_duplicate(&self, from: MemberId, process: &str) {
         if let Some(link) = self.lock().members.get(&from) {
             link.check_duplicate(from, process);
         }
     }
 
-    /// Counts what a POST brought.
+    /// Adds the size of a POST body to the peer's received bytes.
     pub(crate) fn record_received(&self, from: MemberId, bytes: usize) {
         if let Some(link) = self.lock().members.get(&from) {
             link.status
@@ -390,7 +401,7 @@ impl Transport {
         }
     }
 
-    /// Remembers how to answer a peer that this member does not know as one.
+    /// Registers the URLs of a sender that is not a known member yet, so that replies can reach it.
     pub(crate) fn add_remote(&self, from: MemberId, urls: &str) {
         let mut peers = self.lock();
         let known = peers.members.contains_key(&from) || peers.remotes.contains_key(&from);
@@ -409,7 +420,7 @@ impl Transport {
     }
 
     fn lock(&self) -> MutexGuard<'_, Peers> {
-        // Maps, changed by whole entries.
+        // Poisoning is harmless: map entries are inserted and removed whole.
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -425,7 +436,7 @@ impl Shared {
         self.client.http()
     }
 
-    /// Whether a message is for this member.
+    /// Returns whether `message` is addressed to this member.
     pub(crate) fn is_recipient(&self, message: &Message) -> bool {
         message.to == self.identity.member.0
     }

@@ -34,8 +34,8 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionLimit {
-    /// `kind` names the listeners in log lines. Each listener holds one permit while it waits, so
-    /// `connections_max` must be at least their number.
+    /// Creates a limit. `kind` names the listeners in log lines. Each listener holds one permit
+    /// while it waits, so `connections_max` must be at least the number of listeners.
     pub fn new(kind: &'static str, connections_max: usize) -> Self {
         let connections_max = connections_max.clamp(1, Semaphore::MAX_PERMITS);
         Self {

@@ -1,22 +1,24 @@
-//! Connections on which nothing happens.
+//! TCP keepalive for idle connections.
 //!
-//! The system's probes keep balancers and firewalls between from forgetting a watch, and end the connection of a client
-//! that has vanished.
+//! Keepalive probes stop load balancers and firewalls from dropping an idle watch, and close the
+//! connections of clients that have disappeared.
 
 use std::io;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// A connection is silent for so long before it is probed; then so often, so many times. As etcd's listeners do.
+/// Idle time before the first keepalive probe. This value and the probe interval and count below
+/// match etcd's listeners.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 const PROBES: u32 = 9;
 
-/// Has the operating system probe the silent connections of a socket, or of those that a listening one accepts.
+/// Enables TCP keepalive on a socket. Connections accepted from a listening socket inherit the
+/// setting.
 ///
 /// # Errors
-/// When the system refuses that.
+/// If the kernel rejects the socket options.
 pub fn enable_tcp_keepalive(socket: &SockRef<'_>) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(IDLE_TIME)

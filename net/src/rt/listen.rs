@@ -12,7 +12,7 @@ use tracing::warn;
 use super::keepalive::enable_tcp_keepalive;
 use super::socket::canonical;
 
-/// Connections that may wait to be accepted. The kernel caps it at `somaxconn`.
+/// Maximum number of connections waiting to be accepted. The kernel caps it at `somaxconn`.
 const BACKLOG: i32 = 4096;
 
 /// Options for [`listen`].

@@ -1,12 +1,12 @@
-//! The runtime under everything asynchronous: tokio, or madsim's simulation of it.
+//! Async runtime abstraction over tokio and madsim, its deterministic simulator.
 //!
 //! ```text
-//!   ordinary build       tokio, and hyper-util's glue between tokio and hyper, under the names below
-//!   --cfg madsim         `tokio` names madsim-tokio; what it lacks is in `simulated`
+//!   normal build     tokio and hyper-util's adapters, re-exported under the names below
+//!   --cfg madsim     `tokio` is madsim-tokio, and `simulated` adds the features that it lacks
 //! ```
 //!
-//! Whatever opens a socket, spawns a set of tasks or hands hyper a timer takes it from here, so that the code above
-//! reads the same in both builds. No ordinary build holds anything of madsim.
+//! Code that needs sockets, task sets or a hyper timer imports them from here, so that the same
+//! source works in both builds. A normal build contains no madsim code.
 
 mod connection_limit;
 #[cfg(not(madsim))]

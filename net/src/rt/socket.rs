@@ -1,7 +1,6 @@
-//! Stream sockets of both families, TCP and Unix, under one name: code that reads and writes need not know what a
-//! listener was made for.
+//! Stream and listener types that abstract over TCP and Unix sockets.
 //!
-//! Under madsim there is TCP alone, since its network has no files.
+//! The madsim build supports only TCP, because its simulated network has no socket files.
 
 #[cfg(not(madsim))]
 use std::os::fd::{AsFd, BorrowedFd};
@@ -17,70 +16,70 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::{TcpListener, TcpStream};
 
-/// A connection.
+/// A TCP or Unix socket connection.
 #[derive(Debug)]
 pub enum Stream {
-    /// Over the network.
+    /// A TCP connection.
     Tcp(TcpStream),
-    /// Within this machine.
+    /// A Unix socket connection.
     #[cfg(not(madsim))]
     Unix(UnixStream),
 }
 
-/// A connection that belongs to no runtime, on its way from one to another.
+/// A connection that is not registered with a runtime, so that it can move to another one.
 #[cfg(not(madsim))]
 #[derive(Debug)]
 pub enum Detached {
-    /// Over the network.
+    /// A TCP connection.
     Tcp(net::TcpStream),
-    /// Within this machine.
+    /// A Unix socket connection.
     Unix(std::os::unix::net::UnixStream),
 }
 
-/// A connection on its way from one thread to another; in the simulation there is nothing to give up.
+/// A connection that is moving between threads. Under madsim, it needs no deregistration.
 #[cfg(madsim)]
 pub type Detached = Stream;
 
-/// A listening socket that belongs to no runtime yet.
+/// A bound listening socket that is not registered with a runtime yet.
 #[cfg(not(madsim))]
 #[derive(Debug)]
 pub enum Bound {
-    /// On the network.
+    /// A TCP listener.
     Tcp(net::TcpListener),
-    /// Within this machine.
+    /// A Unix socket listener and its socket file.
     Unix(std::os::unix::net::UnixListener, SocketFile),
 }
 
-/// A listening socket.
+/// A bound listening socket. Under madsim, it needs no registration with a runtime.
 #[cfg(madsim)]
 pub type Bound = Listener;
 
-/// A listening socket of this thread's runtime.
+/// A listening socket that is registered with the current thread's runtime.
 #[derive(Debug)]
 pub enum Listener {
-    /// On the network.
+    /// A TCP listener.
     Tcp(TcpListener),
-    /// Within this machine.
+    /// A Unix socket listener and its socket file.
     #[cfg(not(madsim))]
     Unix(UnixListener, SocketFile),
 }
 
-/// The name of a Unix socket that is listened on; it goes with the listener.
+/// The file of a listening Unix socket. Dropping this value deletes the file.
 #[cfg(not(madsim))]
 #[derive(Debug)]
 pub struct SocketFile(PathBuf);
 
-/// The other end of a connection.
+/// The remote address of an accepted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remote {
-    /// An address of the network.
+    /// The IP address and port of a TCP peer.
     Network(net::SocketAddr),
-    /// A process of this machine; it has no address.
+    /// A Unix socket peer, which has no address.
     Local,
 }
 
 impl Remote {
-    /// The address, if there is one.
+    /// Returns the TCP peer's address, or `None` for a Unix socket.
     pub fn address(self) -> Option<net::SocketAddr> {
         match self {
             Self::Network(address) => Some(address),
@@ -93,7 +92,7 @@ impl fmt::Display for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Network(address) => address.fmt(f),
-            // As Go calls the nameless.
+            // Go prints an unnamed Unix socket as "@".
             Self::Local => f.write_str("@"),
         }
     }
@@ -101,7 +100,7 @@ impl fmt::Display for Remote {
 
 #[cfg(not(madsim))]
 impl Bound {
-    /// Listens on a Unix socket; one that a process before this one has left behind gives way, as in etcd.
+    /// Binds a Unix socket. As in etcd, an existing socket file at `path` is removed first.
     pub fn unix(path: &Path) -> io::Result<Self> {
         use std::os::unix::fs::FileTypeExt as _;
         match std::fs::symlink_metadata(path) {
@@ -113,7 +112,7 @@ impl Bound {
         Ok(Self::Unix(listener, SocketFile(path.to_owned())))
     }
 
-    /// Where it listens, for people.
+    /// Returns the listening address or socket path, for display.
     pub fn local_address(&self) -> io::Result<String> {
         match self {
             Self::Tcp(listener) => Ok(listener.local_addr()?.to_string()),
@@ -124,7 +123,7 @@ impl Bound {
 
 #[cfg(madsim)]
 impl Listener {
-    /// Where it listens, for people.
+    /// Returns the listening address, for display.
     pub fn local_address(&self) -> io::Result<String> {
         let Self::Tcp(listener) = self;
         Ok(listener.local_addr()?.to_string())
@@ -134,13 +133,13 @@ impl Listener {
 #[cfg(not(madsim))]
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // It may be gone already.
+        // The file may already have been deleted.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
 impl Listener {
-    /// Gives a listener to this thread's runtime.
+    /// Registers a bound socket with the current thread's runtime.
     pub fn adopt(bound: Bound) -> io::Result<Self> {
         #[cfg(madsim)]
         return Ok(bound);
@@ -151,7 +150,7 @@ impl Listener {
         })
     }
 
-    /// Waits for a connection.
+    /// Accepts the next connection.
     pub async fn accept(&self) -> io::Result<(Stream, Remote)> {
         match self {
             Self::Tcp(listener) => {
@@ -173,7 +172,8 @@ pub(super) fn canonical(mut address: net::SocketAddr) -> net::SocketAddr {
     address
 }
 
-/// Takes a stream away from this thread's runtime, for another one.
+/// Deregisters a stream from the current thread's runtime, so that another runtime can [`attach`]
+/// it.
 pub fn detach(stream: Stream) -> io::Result<Detached> {
     #[cfg(madsim)]
     return Ok(stream);
@@ -184,7 +184,7 @@ pub fn detach(stream: Stream) -> io::Result<Detached> {
     })
 }
 
-/// Gives a stream to this thread's runtime.
+/// Registers a detached stream with the current thread's runtime.
 pub fn attach(stream: Detached) -> io::Result<Stream> {
     #[cfg(madsim)]
     return Ok(stream);
@@ -202,7 +202,7 @@ pub fn attach(stream: Detached) -> io::Result<Stream> {
 }
 
 impl Stream {
-    /// Sends small writes at once.
+    /// Sets `TCP_NODELAY`. Does nothing on a Unix socket.
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_nodelay(nodelay),
@@ -211,7 +211,7 @@ impl Stream {
         }
     }
 
-    /// Whether [`Stream::try_read`] may have something.
+    /// Polls for read readiness, after which [`Stream::try_read`] may succeed.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(stream) => stream.poll_read_ready(context),
@@ -220,7 +220,7 @@ impl Stream {
         }
     }
 
-    /// Reads what has arrived.
+    /// Reads available bytes without blocking.
     pub fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.try_read(into),
@@ -229,7 +229,7 @@ impl Stream {
         }
     }
 
-    /// Writes what there is room for.
+    /// Writes as many bytes as possible without blocking.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.try_write(bytes),
@@ -238,7 +238,7 @@ impl Stream {
         }
     }
 
-    /// Writes of several buffers what there is room for.
+    /// Writes as many bytes as possible from several buffers without blocking.
     #[cfg(not(madsim))]
     pub fn try_write_vectored(&self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
         match self {
@@ -247,7 +247,7 @@ impl Stream {
         }
     }
 
-    /// Waits until there may be room.
+    /// Waits for write readiness.
     pub async fn writable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.writable().await,
@@ -256,7 +256,7 @@ impl Stream {
         }
     }
 
-    /// Ends this side's half.
+    /// Shuts down the write half of the connection.
     #[cfg(madsim)]
     pub fn shutdown_write(&self) -> io::Result<()> {
         let Self::Tcp(stream) = self;

@@ -1,4 +1,5 @@
-//! What is read of the other side's certificate once it is verified.
+//! Extracts the names and serial number from a verified peer certificate, and matches hosts against
+//! it.
 
 use std::net::IpAddr;
 
@@ -7,27 +8,28 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 use super::{names, x509};
 
-/// The certificate of the other side, verified.
+/// The identifying fields of the remote side's verified certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
-    /// The common name of its subject; empty if it has none.
+    /// The subject's common name, or an empty string if there is none.
     pub common_name: String,
-    /// The host names that it is for; they may begin with `*.`.
+    /// The DNS subject alternative names, which may start with `*.`.
     pub dns_names: Vec<String>,
-    /// The addresses that it is for.
+    /// The IP address subject alternative names.
     pub addresses: Vec<IpAddr>,
-    /// The bytes of its serial number, most significant first.
+    /// The serial number, in big-endian byte order.
     pub serial: Vec<u8>,
 }
 
 impl PeerCertificate {
-    /// Reads a certificate in DER; none if it is not one.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let mut dns_names = Vec::new();
         let mut addresses = Vec::new();
         let alternatives = certificate.subject_alternative_name().ok()?;
-        // Go ignores extensions before version 3, so path validation has not checked these.
+        // Go ignores extensions before X.509 version 3, so path validation has not checked these
+        // names.
         let alternatives = alternatives.filter(|_| certificate.version() == X509Version::V3);
         let alternatives = alternatives.map(|extension| extension.value.general_names.as_slice());
         for name in alternatives.unwrap_or_default() {
@@ -45,8 +47,8 @@ impl PeerCertificate {
         })
     }
 
-    /// Whether it is for this host, by Go's rules: an address is compared with the addresses, a name with the names,
-    /// the common name with nothing.
+    /// Returns whether the certificate is valid for `host`. As in Go, only the subject alternative
+    /// names are matched, never the common name.
     pub fn is_for_host(&self, host: &str) -> bool {
         let bare = host
             .strip_prefix('[')
@@ -60,7 +62,7 @@ impl PeerCertificate {
         }
     }
 
-    /// Whether it is for this address.
+    /// Returns whether the certificate is valid for the IP address.
     pub fn is_for_address(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.addresses

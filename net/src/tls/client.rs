@@ -1,4 +1,4 @@
-//! The client's side of TLS.
+//! TLS client: builds the rustls configuration and performs outbound handshakes.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -22,10 +22,10 @@ use super::verify::{AccessRules, InsecureServerVerifier, ServerVerifier};
 /// Opens TLS connections.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    /// Made anew when a file changes: the authorities are part of it.
+    /// Rebuilt whenever a file changes, because the configuration embeds the trusted CAs.
     config: Arc<Reloadable<LoadedConfig>>,
     protocols: Arc<[Vec<u8>]>,
-    /// In place of the host that is dialled; empty for that host.
+    /// Name to verify instead of the dialed host. Empty means no override.
     server_name: String,
 }
 
@@ -36,11 +36,12 @@ struct LoadedConfig {
 }
 
 impl ClientTls {
-    /// Reads all files. A certificate of its own is shown only if `info` has one. No protocol is negotiated unless
-    /// [`Self::offering`] names some.
+    /// Loads the files in `info`. The client presents a certificate only if `info` has one, and
+    /// uses ALPN only after [`Self::with_alpn_protocols`].
     ///
     /// # Errors
-    /// When the settings contradict each other or a file is of no use, with etcd's message where etcd has one.
+    /// If the settings conflict, or a file is unreadable or invalid. The message matches etcd's
+    /// where one exists.
     pub fn new(info: &TlsInfo) -> Result<Self, TlsError> {
         let server_name = info.server_name.clone();
         let info = info.clone();
@@ -51,7 +52,7 @@ impl ClientTls {
         })
     }
 
-    /// Negotiates one of these protocols (`h2`, `http/1.1`), the first being the dearest.
+    /// Sets the ALPN protocols (`h2`, `http/1.1`), most preferred first.
     #[must_use]
     pub fn with_alpn_protocols(mut self, protocols: &[&str]) -> Self {
         let protocols = protocols.iter();
@@ -60,11 +61,11 @@ impl ClientTls {
         self
     }
 
-    /// Shakes hands with the server at `host`: a name or an address, without port; an IPv6 address may have its
-    /// brackets.
+    /// Performs the handshake with the server at `host`, a name or IP address without a port. An
+    /// IPv6 address may be in brackets.
     ///
     /// # Errors
-    /// When the handshake fails, or the server's certificate is not valid for the host.
+    /// If the handshake fails, or the server's certificate is not valid for the host.
     pub async fn connect<IO>(&self, host: &str, io: IO) -> io::Result<TlsStream<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
@@ -78,8 +79,9 @@ impl ClientTls {
             .and_then(|host| host.strip_suffix(']'));
         let (loaded, _) = self.config.current();
         let mut config = loaded.config.clone();
-        // Go accepts hosts that are not DNS names, such as `etcd.1` or the file name of a socket.
-        // They go to the verifier directly. rustls gets an IP address, for which it sends no SNI.
+        // Go accepts hosts that are not valid DNS names, such as `etcd.1` or the file name of a
+        // socket. Pass such a host directly to the verifier, and give rustls a dummy IP address,
+        // for which it sends no SNI.
         let name = ServerName::try_from(bare.unwrap_or(host).to_owned()).unwrap_or_else(|_| {
             if let Some(verifier) = &loaded.verifier {
                 let verifier = Arc::new(verifier.for_host(host));
@@ -93,7 +95,7 @@ impl ClientTls {
     }
 }
 
-/// What the settings and the files make now.
+/// Builds the client configuration from `info` and the current contents of its files.
 fn config(info: &TlsInfo) -> Result<LoadedConfig, TlsError> {
     let provider = suites::provider(info)?;
     let certificate = if info.is_empty() {
@@ -142,7 +144,7 @@ fn config(info: &TlsInfo) -> Result<LoadedConfig, TlsError> {
     Ok(LoadedConfig { config, verifier })
 }
 
-/// The certificate that the files hold now.
+/// Supplies the client certificate, reloading it when its files change.
 #[derive(Debug)]
 struct ReloadingCertResolver(Reloadable<CertifiedKey>);
 

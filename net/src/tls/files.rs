@@ -1,4 +1,5 @@
-//! Certificates, keys, authorities and revocation lists in files, read again when the files change.
+//! Loads certificates, keys, CA bundles and revocation lists, and reloads them when their files
+//! change.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -17,10 +18,11 @@ use super::x509::Roots;
 use super::{go_errors, pem};
 use crate::text;
 
-/// What one looks at to see that a file has changed. A file that is put in the place of another has another number.
+/// A file's modification time, size and inode number, used to detect changes. The inode detects
+/// replacement by rename.
 type FileStamp = Option<(SystemTime, u64, u64)>;
 
-/// Something made of files, which is made again when they change.
+/// A value that is built from files and rebuilt when they change.
 pub(super) struct Reloadable<T> {
     files: Vec<PathBuf>,
     read: Reader<T>,
@@ -37,10 +39,10 @@ impl<T> fmt::Debug for Reloadable<T> {
 
 #[derive(Debug)]
 struct ReloadState<T> {
-    /// As the files were before they were read.
+    /// Metadata of the files, taken just before they were last read.
     stamps: Vec<FileStamp>,
     value: Arc<T>,
-    /// Why the files, as they are now, are of no use.
+    /// The error from the last reload, if it failed.
     error: Option<Arc<TlsError>>,
 }
 
@@ -62,7 +64,8 @@ impl<T> Reloadable<T> {
         })
     }
 
-    /// What the files hold; and, should they hold nothing good now, what they held before, with the reason.
+    /// Reloads the value if a file has changed, and returns it. If the last reload failed, returns
+    /// the last valid value together with the error.
     pub(super) fn current(&self) -> (Arc<T>, Option<Arc<TlsError>>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
@@ -91,15 +94,15 @@ fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     files.iter().map(stamp).collect()
 }
 
-/// A certificate with its chain, and its key, from two files.
+/// Reads a certificate chain and its private key. `files` is `[certificate, key]`.
 pub(super) fn read_pair(
     files: &[PathBuf],
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, TlsError> {
     let [cert_file, key_file] = files else {
-        panic!("a pair has a certificate and a key");
+        panic!("expected a certificate file and a key file");
     };
-    // As in Go, both must be there before either is looked at.
+    // As in Go, read both files before parsing either, so that a missing file is reported first.
     let (chain, key) = (read(cert_file)?, read(key_file)?);
     let chain = pem::chain(&chain).map_err(|message| invalid_content(cert_file, message))?;
     let key = pem::private_key(&key).map_err(|message| invalid_content(key_file, message))?;
@@ -107,7 +110,7 @@ pub(super) fn read_pair(
     pem::pair(chain, key, provider).map_err(|message| invalid_content(key_file, message))
 }
 
-/// The authorities of a PEM file.
+/// Reads the trusted CAs from a PEM file.
 ///
 /// A certificate that Go rejects is skipped with a warning. etcd rejects the whole file, but one
 /// old certificate in a large bundle should not stop a member.
@@ -128,28 +131,29 @@ pub(super) fn read_ca_bundle(path: &Path) -> Result<Roots, TlsError> {
     Ok(roots)
 }
 
-/// The authorities that the system trusts.
+/// Loads the system's trusted CAs.
 pub(super) fn system_roots() -> Roots {
     let mut roots = Roots::default();
-    // A file that cannot be read makes nothing trusted.
+    // Ignore errors: an unreadable or invalid certificate is simply not trusted.
     for certificate in rustls_native_certs::load_native_certs().certs {
         let _ = roots.add(certificate);
     }
     roots
 }
 
-/// Serial numbers that are revoked, most significant byte first and without leading zeros.
+/// The serial numbers in a certificate revocation list (CRL).
 #[derive(Debug)]
 pub(super) struct RevocationList {
-    /// Sorted.
+    /// Sorted serial numbers, big-endian and without leading zeros.
     serials: Vec<Vec<u8>>,
 }
 
 impl RevocationList {
-    /// Reads a list in DER, as etcd does, or in PEM. Like etcd it looks at the numbers only, not at the signer.
+    /// Reads a CRL in DER, as etcd does, or in PEM. Like etcd, uses only the serial numbers and
+    /// does not verify the signer.
     pub(super) fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
         let [path] = files else {
-            panic!("there is one list");
+            panic!("expected exactly one CRL file");
         };
         let bytes = read(path)?;
         let from_pem = CertificateRevocationListDer::from_pem_slice(&text::for_pem(&bytes)).ok();

@@ -1,10 +1,11 @@
-//! Why a handshake failed, in the words of Go's TLS, which people and tools look for.
+//! Translates rustls errors into the messages of Go's `crypto/tls`, which users and tools search
+//! for.
 
 use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
-/// What Go says of a handshake that ended like this.
+/// Returns the message that Go would report for this handshake error.
 pub fn reason(error: &io::Error) -> String {
     match as_rustls_error(error) {
         Some(inner) => describe_rustls_error(inner),
@@ -13,13 +14,13 @@ pub fn reason(error: &io::Error) -> String {
     }
 }
 
-/// Whether the other side has ended the connection, and said why.
+/// Returns whether the remote side closed the connection with a TLS alert.
 pub fn is_alert(error: &io::Error) -> bool {
     matches!(as_rustls_error(error), Some(Error::AlertReceived(_)))
 }
 
-/// Whether a handshake failed the way it does against a plaintext server, which responds with
-/// something else or closes the connection.
+/// Returns whether the handshake error suggests a plaintext server, which responds with non-TLS
+/// data or closes the connection.
 pub(crate) fn is_not_tls(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionReset, UnexpectedEof};
     matches!(as_rustls_error(error), Some(Error::InvalidMessage(_)))
@@ -59,7 +60,8 @@ fn describe_rustls_error(error: &Error) -> String {
 
 pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
-        // The second one is by an authority of the same name.
+        // `BadSignature` usually means that a different CA with the same name signed the
+        // certificate.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "certificate signed by unknown authority".to_owned()
         }

@@ -1,46 +1,47 @@
-//! TLS settings as flags give them: etcd's `TLSInfo`.
+//! TLS settings from command-line flags, equivalent to etcd's `TLSInfo`.
 
 use std::fmt;
 use std::path::PathBuf;
 
-/// Why TLS cannot be had as it was asked for.
+/// Error from loading a TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// Settings that contradict each other, or that nothing here fulfils.
+    /// The settings conflict or are unsupported.
     #[error("{0}")]
     Settings(String),
-    /// A file that cannot be read.
+    /// A file could not be read or written.
     #[error("open {}: {words}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The system's words, as Go prints them.
+        /// The OS error message, in Go's wording.
         words: String,
     },
-    /// A file that holds something else than it should.
+    /// A file has invalid contents.
     #[error("{}: {words}", path.display())]
     Content {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The error message that describes the problem.
         words: String,
     },
 }
 
-/// A version of the protocol.
+/// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
-    /// TLS 1.2, the oldest that is spoken.
+    /// TLS 1.2, the oldest supported version.
     Tls12,
     /// TLS 1.3.
     Tls13,
 }
 
 impl TlsVersion {
-    /// Reads the value of `--tls-min-version` or `--tls-max-version`; none is "not said".
+    /// Parses the value of `--tls-min-version` or `--tls-max-version`. Returns `None` for an empty
+    /// string.
     ///
     /// # Errors
-    /// With etcd's message when there is no such version.
+    /// If the version is unknown. The message matches etcd's.
     pub fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         match text {
             "" => Ok(None),
@@ -53,45 +54,49 @@ impl TlsVersion {
     }
 }
 
-/// The settings of one side of TLS. Empty texts and lists are "not given".
+/// TLS settings for a server or a client. An empty string or list means that the setting is unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsInfo {
-    /// The certificate of a server, with its chain; a client shows it too unless it has another one.
+    /// Path of the server certificate and its chain. A client also presents it, unless
+    /// [`Self::client_cert_file`] is set.
     pub cert_file: String,
-    /// The key of [`Self::cert_file`].
+    /// Path of the private key for [`Self::cert_file`].
     pub key_file: String,
-    /// The certificate that a client shows in place of [`Self::cert_file`].
+    /// Path of the certificate that a client presents instead of [`Self::cert_file`].
     pub client_cert_file: String,
-    /// The key of [`Self::client_cert_file`].
+    /// Path of the private key for [`Self::client_cert_file`].
     pub client_key_file: String,
-    /// The authorities that the other side's certificate must come from; without it those of the system.
+    /// Path of the CA bundle that verifies the remote certificate. Defaults to the system's CAs.
     pub trusted_ca_file: String,
-    /// Demands a certificate of every client.
+    /// Whether the server requires a certificate from every client.
     pub client_cert_auth: bool,
-    /// Serial numbers that no certificate of a client may have.
+    /// Path of the certificate revocation list (CRL) for client certificates.
     pub crl_file: String,
-    /// The other side's certificate must have one of these common names.
+    /// If not empty, the remote certificate must have one of these common names.
     pub allowed_cns: Vec<String>,
-    /// The other side's certificate must be valid for one of these hosts.
+    /// If not empty, the remote certificate must be valid for one of these hosts.
     pub allowed_hostnames: Vec<String>,
-    /// As a client: takes any certificate.
+    /// Whether a client accepts any server certificate without verification.
     pub insecure_skip_verify: bool,
-    /// As a server that compares clients' certificates with their addresses: does not.
+    /// Whether a server skips checking a client's IP address against the subject alternative names
+    /// (SANs) of its certificate.
     pub skip_client_san_verify: bool,
-    /// As a client: the name that the server's certificate must have, in place of the host that was dialled.
+    /// The name that a client expects in the server's certificate, instead of the dialed host.
     pub server_name: String,
-    /// Cipher suites of TLS 1.2 by their names in Go. Those of TLS 1.3 are all on, as in Go.
+    /// Enabled TLS 1.2 cipher suites, by their Go names. As in Go, all TLS 1.3 suites are always
+    /// enabled.
     pub cipher_suites: Vec<String>,
-    /// The oldest version to speak; TLS 1.2 if not said.
+    /// The minimum TLS version. Defaults to TLS 1.2.
     pub min_version: Option<TlsVersion>,
-    /// The newest version to speak.
+    /// The maximum TLS version. Defaults to TLS 1.3.
     pub max_version: Option<TlsVersion>,
-    /// The certificate was made by [`super::self_signed`]: as a client, any certificate is taken.
+    /// Whether [`super::self_signed`] generated the certificate. If so, a client accepts any server
+    /// certificate.
     pub self_signed: bool,
 }
 
 impl TlsInfo {
-    /// All files that are named.
+    /// Returns the paths of all configured files.
     pub(super) fn files(&self) -> Vec<PathBuf> {
         let files = [
             &self.cert_file,
@@ -105,15 +110,16 @@ impl TlsInfo {
         configured.map(PathBuf::from).collect()
     }
 
-    /// Whether there is no certificate at all.
+    /// Returns whether neither a certificate nor a key is configured.
     pub fn is_empty(&self) -> bool {
         self.cert_file.is_empty() && self.key_file.is_empty()
     }
 
-    /// Whether files and lists go together; reads nothing.
+    /// Checks that the settings are consistent, without reading any file.
     ///
     /// # Errors
-    /// With etcd's message.
+    /// If a certificate or key lacks its counterpart, or both allowlists are set. The message
+    /// matches etcd's.
     pub fn check(&self) -> Result<(), TlsError> {
         if self.cert_file.is_empty() || self.key_file.is_empty() {
             return Err(TlsError::Settings(format!(
@@ -138,7 +144,7 @@ impl TlsInfo {
     }
 }
 
-/// As etcd logs it: names of files, nothing of what is in them.
+/// Formats the settings as etcd logs them: file names, but no file contents.
 impl fmt::Display for TlsInfo {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -155,7 +161,7 @@ impl fmt::Display for TlsInfo {
     }
 }
 
-/// Go's `%q` of a list.
+/// Formats a list of strings like Go's `%q`.
 pub(super) fn quoted(texts: &[String]) -> String {
     let quoted: Vec<_> = texts.iter().map(|text| format!("{text:?}")).collect();
     format!("[{}]", quoted.join(" "))

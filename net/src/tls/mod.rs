@@ -1,17 +1,19 @@
-//! TLS as etcd has it: its settings, its rules about certificates, its messages; rustls underneath.
+//! TLS on top of rustls, with etcd's settings, certificate rules and error messages.
 //!
 //! ```text
-//!   TlsInfo (plain data, etcd's flags) ──► ServerTls::new ──► accept(io, address)  ──► Accepted { stream, certificate }
-//!                                      └─► ClientTls::new ──► connect(host, io)    ──► stream
+//!   TlsInfo (etcd's flags) ──► ServerTls::new ──► accept(io, address) ──► Accepted
+//!                          └─► ClientTls::new ──► connect(host, io)   ──► stream
 //!   self_signed::certificate(directory) ──► TlsInfo                   (--auto-tls)
 //! ```
 //!
-//! Certificates, keys, authorities and revocation lists are read again when their files change: the next handshake goes by
-//! the new ones, and connections that stand go on. Should they be unusable, the last good ones stay, with a warning; but a
-//! revocation list that cannot be read lets no certificate pass.
+//! Certificates, keys, CA bundles and certificate revocation lists (CRLs) are reloaded when their
+//! files change. New handshakes use the new files, and open connections are unaffected. If a reload
+//! fails, a warning is logged and the last valid version stays in use, except that an unreadable
+//! CRL rejects every certificate.
 //!
-//! A server with an authority (`trusted_ca_file`) demands a certificate of every client, as etcd does, with or
-//! without `client_cert_auth`. This module never says what a certificate's name may do, and never logs a key.
+//! As in etcd, a server with a `trusted_ca_file` requires client certificates, with or without
+//! `client_cert_auth`. This module does not decide what a certificate's user may do, and never logs
+//! a key.
 
 mod certificate;
 mod client;

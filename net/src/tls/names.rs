@@ -1,4 +1,5 @@
-//! Host names in certificates against hosts: Go's comparison, and etcd's check of a client's address.
+//! Host name verification: Go's wildcard matching, and etcd's check of a client's IP address
+//! against its certificate.
 
 use std::net::IpAddr;
 
@@ -6,7 +7,8 @@ use super::certificate::PeerCertificate;
 use super::info::quoted;
 use crate::srv::SrvResolver;
 
-/// Whether a name of a certificate, which may begin with `*.`, is this host. The star stands for one label.
+/// Returns whether the certificate name `pattern` matches `host`. A leading `*.` matches exactly
+/// one label.
 ///
 /// If either is not a valid host name, they must be equal, ignoring case.
 pub(super) fn matches(pattern: &str, host: &str) -> bool {
@@ -29,8 +31,9 @@ fn is_host_name(name: &str) -> bool {
         .all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
 }
 
-/// Whether a client's certificate is for the address that it comes from; a certificate without names passes.
-/// Names of hosts are looked up, both ways.
+/// Checks that a client's certificate covers the client's IP address. DNS names in the certificate
+/// are matched by reverse and forward lookup. A certificate without subject alternative names
+/// passes.
 pub(super) async fn check_address(
     certificate: &PeerCertificate,
     address: IpAddr,
@@ -87,7 +90,7 @@ async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
 
 fn is_listed(name: &str, dns_names: &[String]) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
-    // Here a star stands for any number of labels: that is etcd's.
+    // As in etcd, a wildcard matches any number of labels here.
     dns_names.iter().any(|known| match known.strip_prefix('*') {
         Some(parent) if parent.starts_with('.') => name.ends_with(parent),
         _ => known == name,
@@ -106,7 +109,7 @@ fn names_in_hosts_file(text: &str, address: IpAddr) -> Vec<String> {
     names
 }
 
-/// Asks for the names' addresses.
+/// Returns whether a forward lookup of one of `dns_names` yields `address`. Wildcards are skipped.
 async fn matches_forward_lookup(dns_names: &[String], address: IpAddr) -> bool {
     for name in dns_names.iter().filter(|name| !name.starts_with("*.")) {
         if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await

@@ -1,4 +1,4 @@
-//! Certificates that a member makes for itself: `--auto-tls`, `--peer-auto-tls`.
+//! Generates self-signed certificates for `--auto-tls` and `--peer-auto-tls`.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -18,13 +18,13 @@ use super::suites;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The settings of a certificate for `hosts` (names or addresses, without ports) that lies in `directory`, made unless
-/// it is there already.
+/// Returns TLS settings for the self-signed certificate in `directory`, generating it for `hosts`
+/// (names or IP addresses, without ports) if it does not exist.
 ///
-/// One that is there and cannot be used, since it was half written for instance, is replaced.
+/// An existing certificate that is unusable, for example after a partial write, is replaced.
 ///
 /// # Errors
-/// When the certificate would never be valid, or when the directory cannot be written.
+/// If the validity period is zero or too long, or the directory is not writable.
 pub fn certificate(directory: &Path, hosts: &[String], years: u64) -> Result<TlsInfo, TlsError> {
     if years == 0 {
         return Err(TlsError::Settings(
@@ -116,9 +116,10 @@ fn make_directory(directory: &Path) -> Result<(), TlsError> {
     result.map_err(|error| file_error(directory, &error))
 }
 
-/// Writes a file that only its owner may write; it must be closed to others before the key is in it.
+/// Writes and fsyncs a new file. `mode` is set at creation, so a key is never exposed to other
+/// users.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
-    // One that is there may be open to more than it should.
+    // Remove any existing file, because its permissions may be too broad.
     let _ = std::fs::remove_file(path);
     let opened = std::fs::OpenOptions::new()
         .write(true)

@@ -1,4 +1,4 @@
-//! The server's side of TLS.
+//! TLS server: builds the rustls configuration and performs inbound handshakes.
 
 use std::io;
 use std::net::IpAddr;
@@ -19,40 +19,41 @@ use super::info::{TlsError, TlsInfo};
 use super::verify::{AccessRules, ClientVerifier};
 use super::{names, suites};
 
-/// A client must have finished its handshake within this time.
+/// Time within which a client must complete the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client that is refused may take to read why.
+/// Maximum time to keep a rejected connection open, so that the client can read the TLS alert.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much it may still send meanwhile.
+/// Maximum bytes to read and discard from a rejected connection before closing it.
 const LINGER_BYTES_MAX: usize = 64 * 1024;
 
 /// Accepts TLS connections.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    /// Made anew when a file changes: the authorities are part of it.
+    /// Rebuilt whenever a file changes, because the configuration embeds the trusted CAs.
     config: Arc<Reloadable<ServerConfig>>,
-    /// What is negotiated in place of both protocols of HTTP.
+    /// ALPN protocols that override the default of `h2` and `http/1.1`.
     protocols: Option<Arc<[Vec<u8>]>>,
-    /// Whether a client's certificate must be for the address that the client has.
+    /// Whether a client's certificate must cover the client's IP address.
     checks_client_address: bool,
 }
 
-/// A connection after its handshake.
+/// A connection that has completed its TLS handshake.
 #[derive(Debug)]
 pub struct Accepted<IO> {
-    /// What the two sides say now.
+    /// The established TLS stream.
     pub stream: TlsStream<IO>,
-    /// The client's certificate, verified; none if none is demanded.
+    /// The verified client certificate, or `None` if the server does not require one.
     pub certificate: Option<PeerCertificate>,
 }
 
 impl ServerTls {
-    /// Reads all files.
+    /// Loads the files in `info`.
     ///
     /// # Errors
-    /// When the settings contradict each other or a file is of no use, with etcd's message where etcd has one.
+    /// If the settings conflict, or a file is unreadable or invalid. The message matches etcd's
+    /// where one exists.
     pub fn new(info: &TlsInfo) -> Result<Self, TlsError> {
         info.check()?;
         let info = info.clone();
@@ -63,7 +64,7 @@ impl ServerTls {
         })
     }
 
-    /// Negotiates one of these protocols in place of both of HTTP's, the first being the dearest.
+    /// Sets the ALPN protocols, most preferred first. The default is `h2` and `http/1.1`.
     #[must_use]
     pub fn with_alpn_protocols(mut self, protocols: &[&str]) -> Self {
         let protocols = protocols.iter();
@@ -72,15 +73,16 @@ impl ServerTls {
         self
     }
 
-    /// Demands that a client's certificate, if it has names, is for the address that the client has; `info` may
-    /// say that this is not to be done. etcd does so where peers connect and where metrics are read.
+    /// Requires a client certificate with subject alternative names to cover the client's IP
+    /// address, unless `info.skip_client_san_verify` is set. etcd applies this check on its peer
+    /// and metrics listeners.
     #[must_use]
     pub fn with_client_address_check(mut self, info: &TlsInfo) -> Self {
         self.checks_client_address = !info.skip_client_san_verify;
         self
     }
 
-    /// For code that drives rustls without a stream.
+    /// Returns the current rustls configuration, for callers that drive rustls directly.
     pub fn config(&self) -> Arc<ServerConfig> {
         let (config, _) = self.config.current();
         let Some(protocols) = &self.protocols else {
@@ -91,10 +93,11 @@ impl ServerTls {
         Arc::new(config)
     }
 
-    /// Shakes hands with a client. `remote` is its address; none on a Unix socket.
+    /// Performs the handshake with a client. `remote` is the client's address, or `None` on a Unix
+    /// socket.
     ///
     /// # Errors
-    /// When the client speaks no TLS, has no certificate that is good enough, or takes longer than
+    /// If the client does not use TLS, lacks an acceptable certificate, or takes longer than
     /// [`HANDSHAKE_TIMEOUT`].
     pub async fn accept<IO>(&self, io: IO, remote: Option<IpAddr>) -> io::Result<Accepted<IO>>
     where
@@ -139,7 +142,7 @@ impl ServerTls {
     }
 }
 
-/// What the settings and the files make now.
+/// Builds the server configuration from `info` and the current contents of its files.
 fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
     let provider = suites::provider(info)?;
     let pair = [&info.cert_file, &info.key_file].map(PathBuf::from);
@@ -173,13 +176,15 @@ fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
     };
     let mut config = builder.with_cert_resolver(Arc::new(ReloadingCertResolver(pair)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would pass by the lists that are read again, and connections live long here.
+    // Disable session resumption: it would bypass reloaded CAs and revocation lists, and it saves
+    // little on long-lived connections.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
-/// Lets a client that is refused read why: a socket that is closed with bytes unread takes back what it has sent.
+/// Drains a rejected connection before closing it, so that the client can read the TLS alert.
+/// Closing a socket with unread data sends a reset, which can discard the alert.
 async fn lingering_close<IO>(mut io: IO)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
@@ -196,11 +201,11 @@ where
         }
         Ok::<_, io::Error>(())
     };
-    // A client that is gone, or does not go, has had its chance.
+    // Best effort: the client may have disconnected, or may never close its side.
     let _ = tokio::time::timeout(LINGER_TIMEOUT, drain).await;
 }
 
-/// The certificate that the files hold now.
+/// Supplies the server certificate, reloading it when its files change.
 #[derive(Debug)]
 struct ReloadingCertResolver(Reloadable<CertifiedKey>);
 

@@ -1,4 +1,4 @@
-//! Cipher suites and versions: Go's names on one side, rustls on the other.
+//! Maps Go's cipher suite names and TLS versions to their rustls equivalents.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use tracing::warn;
 
 use super::info::{TlsError, TlsInfo, TlsVersion};
 
-/// What is offered here, by Go's names, the dearest first, as in Go; the last two are what Go called two of them before.
+/// Supported cipher suites by their Go names, in Go's order of preference. The last two are Go's
+/// legacy aliases.
 const SUPPORTED: [(&str, CipherSuite); 11] = [
     (
         "TLS_AES_128_GCM_SHA256",
@@ -57,7 +58,8 @@ const SUPPORTED: [(&str, CipherSuite); 11] = [
     ),
 ];
 
-/// Suites that Go knows and rustls leaves out on purpose: no forward secrecy, or no authenticated encryption.
+/// Cipher suites that Go supports but rustls omits, because they lack forward secrecy or
+/// authenticated encryption.
 const UNSUPPORTED: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -77,7 +79,7 @@ const UNSUPPORTED: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// How two sides agree on a secret, the dearest first, as in Go: those that a quantum computer does not undo either.
+/// Key exchange groups in Go's order of preference, with the post-quantum hybrids first.
 const KEY_EXCHANGES: [&dyn SupportedKxGroup; 5] = [
     kx_group::X25519MLKEM768,
     kx_group::SECP256R1MLKEM768,
@@ -86,7 +88,8 @@ const KEY_EXCHANGES: [&dyn SupportedKxGroup; 5] = [
     kx_group::SECP384R1,
 ];
 
-/// The cryptography, with the suites of TLS 1.2 that `info` names; all if it names none.
+/// Returns a crypto provider with the TLS 1.2 cipher suites that `info` lists, or with all suites
+/// if the list is empty.
 pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> {
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups = KEY_EXCHANGES.to_vec();
@@ -123,7 +126,7 @@ pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> 
     Ok(Arc::new(provider))
 }
 
-/// The versions between the oldest and the newest.
+/// Returns the protocol versions between the configured minimum and maximum.
 pub(super) fn versions(info: &TlsInfo) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
     let oldest = info.min_version.unwrap_or(TlsVersion::Tls12);
     let newest = info.max_version.unwrap_or(TlsVersion::Tls13);

@@ -1,4 +1,4 @@
-//! When certificates in a file end.
+//! Reads the validity period of a certificate file, to detect upcoming expiration.
 
 use std::path::Path;
 
@@ -6,20 +6,21 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::pem;
 
-/// One that lives for long is to be renewed so long before its end.
+/// Maximum time before expiration at which renewal becomes due.
 const RENEWAL_SECONDS_MAX: i64 = 30 * 24 * 3600;
 
-/// From when until when a chain of certificates is valid, in seconds since 1970.
+/// The validity period of the certificate in a chain that expires first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// The beginning of the one that ends first.
+    /// The certificate's `notBefore` time, in Unix seconds.
     pub begins: i64,
-    /// Its end.
+    /// The certificate's `notAfter` time, in Unix seconds.
     pub ends: i64,
 }
 
 impl Validity {
-    /// Of the certificates in a PEM file; none if it holds none.
+    /// Returns the validity period of the earliest-expiring certificate in a PEM file, or `None` if
+    /// the file has no readable certificate.
     pub fn of_file(path: &Path) -> Option<Self> {
         let chain = pem::chain(&std::fs::read(path).ok()?).ok()?;
         let validity = |der: &[u8]| {
@@ -34,8 +35,9 @@ impl Validity {
         valid.min_by_key(|validity| validity.ends)
     }
 
-    /// Whether it should have been renewed by `now`: thirty days before its end, or in the last quarter of its life if that
-    /// is later. Tools that renew by themselves do so at two thirds.
+    /// Returns whether renewal is overdue at `now`: within 30 days of expiration and in the last
+    /// quarter of the lifetime. Automatic renewal tools act earlier, after two thirds of the
+    /// lifetime.
     pub fn is_renewal_due(self, now: i64) -> bool {
         let quarter = self.ends.saturating_sub(self.begins) / 4;
         now >= self.ends.saturating_sub(quarter.min(RENEWAL_SECONDS_MAX))

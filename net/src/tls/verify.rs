@@ -1,4 +1,4 @@
-//! The verifiers that rustls asks about the other side's certificate.
+//! rustls certificate verifiers for servers and clients.
 //!
 //! They validate the chain ([`super::x509`]) and the host name, then apply etcd's lists of allowed
 //! common names, allowed hosts and revoked serial numbers.
@@ -20,7 +20,7 @@ use super::files::{Reloadable, RevocationList};
 use super::info::{TlsError, TlsInfo};
 use super::x509::{Roots, Usage, invalid, signature};
 
-/// What a certificate must be besides valid.
+/// The allowlists and the revocation list that a certificate must pass after chain validation.
 #[derive(Debug)]
 pub(super) struct AccessRules {
     allowed_cns: Vec<String>,
@@ -37,7 +37,8 @@ impl AccessRules {
         }
     }
 
-    /// Looks at the lists.
+    /// Checks the certificate against the allowlists, and the whole chain against the revocation
+    /// list.
     fn check(
         &self,
         certificate: &CertificateDer<'_>,
@@ -54,7 +55,8 @@ impl AccessRules {
             hosts.any(|host| peer.is_for_host(host))
         };
         if !is_allowed {
-            // The error whose alert is Go's, a bad certificate; where it is for a host, its words name that.
+            // This error produces the same "bad certificate" alert as Go. A host name mismatch uses
+            // another variant, whose message names the host.
             return Err(CertificateError::NotValidForName.into());
         }
         let Some(revoked) = &self.revoked else {
@@ -75,7 +77,7 @@ impl AccessRules {
     }
 }
 
-/// Demands a certificate of every client.
+/// Verifier that requires a valid certificate from every client.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     roots: Roots,
@@ -150,13 +152,13 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Demands that the server's certificate is valid for the name that was asked for.
+/// Verifier that requires a valid server certificate for the requested host.
 #[derive(Clone, Debug)]
 pub(super) struct ServerVerifier {
     roots: Arc<Roots>,
     rules: Arc<AccessRules>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Replaces the server name that rustls passes in.
+    /// If set, overrides the server name that rustls passes in.
     host: Option<String>,
 }
 
@@ -170,7 +172,7 @@ impl ServerVerifier {
         }
     }
 
-    /// A verifier for a host that [`ServerName`] cannot represent.
+    /// Returns a copy that verifies `host`, for hosts that [`ServerName`] cannot represent.
     pub(super) fn for_host(&self, host: &str) -> Self {
         Self {
             host: Some(host.to_owned()),
@@ -224,7 +226,7 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Whether a certificate is for the host that was asked for.
+/// Checks that `certificate` is valid for `host`.
 fn check_host(certificate: &CertificateDer<'_>, host: &str) -> Result<(), CertificateError> {
     let certificate = PeerCertificate::parse(certificate).ok_or(CertificateError::BadEncoding)?;
     if certificate.is_for_host(host) {
@@ -243,7 +245,8 @@ fn check_host(certificate: &CertificateDer<'_>, host: &str) -> Result<(), Certif
     })
 }
 
-/// Takes any certificate: a man in the middle can show one of his own. So signatures are not checked either.
+/// Verifier that accepts any server certificate. It also skips handshake signatures, because a man
+/// in the middle could present its own certificate anyway.
 #[derive(Debug)]
 pub(super) struct InsecureServerVerifier {
     provider: Arc<CryptoProvider>,

@@ -1,4 +1,4 @@
-//! A node behind a peer port, with fixed answers.
+//! A stub `LocalNode` that returns fixed responses.
 
 use std::sync::Mutex;
 
@@ -9,16 +9,16 @@ use quorate_net::peer::{IncomingSnapshot, LocalNode, Versions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-/// A member that was removed.
+/// The member ID that the stub reports as removed.
 pub(crate) const REMOVED: MemberId = MemberId(0xdead);
 /// A lease that can be renewed.
 pub(crate) const LEASE: LeaseId = LeaseId(77);
-/// A lease whose renewal never ends.
+/// A lease whose renewal never completes.
 pub(crate) const LEASE_STUCK: LeaseId = LeaseId(78);
 
 #[derive(Default)]
 pub(crate) struct FixedNode {
-    /// Snapshots that came: (index, image).
+    /// The Raft index and contents of each received snapshot.
     pub(crate) snapshots: Mutex<Vec<(u64, Vec<u8>)>>,
 }
 
@@ -37,11 +37,8 @@ impl LocalNode for FixedNode {
             contents.extend_from_slice(&part);
         }
         let bytes = contents.len() as u64;
-        let index = message.snapshot.expect("a snapshot").metadata.index;
-        self.snapshots
-            .lock()
-            .expect("no panic")
-            .push((index, contents));
+        let index = message.snapshot.unwrap().metadata.index;
+        self.snapshots.lock().unwrap().push((index, contents));
         Ok(bytes)
     }
 

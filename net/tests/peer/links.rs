@@ -1,4 +1,4 @@
-//! What two transports do for each other.
+//! Tests of message and snapshot delivery between two transports.
 
 use bytes::Bytes;
 use quorate_core::MemberId;
@@ -66,7 +66,8 @@ async fn large_message_arrives_intact() {
 async fn message_is_posted_while_no_stream_is_open() {
     let one = Member::start(1).await;
     let mut two = Member::start(2).await;
-    // Two does not know one, so that it opens no stream and refuses one's.
+    // Member 2 does not know member 1, so it opens no streams and rejects member 1's stream
+    // requests.
     one.transport.update_peers(vec![two.peer()]);
     one.send(two.id, [heartbeat(4)]);
     assert_eq!(two.message().await.commit, 4);
@@ -87,12 +88,12 @@ async fn unknown_sender_receives_replies() {
 #[tokio::test]
 async fn a_peer_that_is_down_is_reported() {
     let mut one = Member::start(1).await;
-    // Bound and not listened on any more: connections are refused.
+    // The listener is dropped immediately, so connections to this address are refused.
     let address = TcpListener::bind("127.0.0.1:0")
         .await
-        .expect("a port")
+        .unwrap()
         .local_addr()
-        .expect("bound");
+        .unwrap();
     let down = MemberId(2);
     one.transport.update_peers(vec![Peer {
         member: down,
@@ -106,13 +107,13 @@ async fn a_peer_that_is_down_is_reported() {
 #[tokio::test]
 async fn pipeline_overflow_is_dropped_and_reported() {
     let mut one = Member::start(1).await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let peer_urls = vec![format!("http://{}", silent.local_addr().expect("bound"))];
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer_urls = vec![format!("http://{}", silent.local_addr().unwrap())];
     one.transport.update_peers(vec![Peer {
         member: MemberId(2),
         peer_urls,
     }]);
-    // No await in between: the workers take nothing meanwhile.
+    // There is no await between these sends, so the workers cannot drain the queue.
     one.send(
         MemberId(2),
         (0..PIPELINE_MESSAGES_MAX as u64).map(heartbeat),
@@ -168,7 +169,8 @@ async fn heartbeats_keep_idle_streams_open() {
     let (one, two) = pair().await;
     one.wait_for_streams(two.id).await;
     two.wait_for_streams(one.id).await;
-    // Beats of one byte on msgapp and ten on message; four of each take longer than the deadline.
+    // A heartbeat is 1 byte on the msgapp stream and 10 bytes on the message stream. Four
+    // heartbeats take longer than the read timeout.
     let heartbeat_bytes = 4 * (1 + 10);
     assert!(STREAM_HEARTBEAT * 4 > IO_TIMEOUT);
     for (member, peer) in [(&one, two.id), (&two, one.id)] {
@@ -229,7 +231,7 @@ async fn self_links_and_misaddressed_messages_are_ignored() {
     assert_eq!(
         two.message().await.commit,
         2,
-        "the one for member 99 is passed over"
+        "the message for member 99 is ignored"
     );
 }
 
@@ -273,9 +275,9 @@ fn snapshot(from: &Member, to: MemberId, index: u64) -> Message {
 
 async fn send_snapshot(from: &Member, to: MemberId, message: Message, contents: Bytes) -> bool {
     let (done, sent) = oneshot::channel();
-    let done = move |is_done| done.send(is_done).expect("somebody waits");
+    let done = move |is_done| done.send(is_done).unwrap();
     from.transport.send_snapshot(to, message, contents, done);
-    sent.await.expect("it ends")
+    sent.await.unwrap()
 }
 
 #[tokio::test]
@@ -295,7 +297,7 @@ async fn undeliverable_snapshot_reports_failure() {
     let (id, contents) = (two.id, Bytes::from_static(b"image"));
     let misaddressed = snapshot(&one, MemberId(9), 77);
     assert!(!send_snapshot(&one, MemberId(9), misaddressed.clone(), contents.clone()).await);
-    // It reaches a member that it is not meant for, which refuses it.
+    // Member 2 receives a snapshot that is addressed to member 9, and rejects it.
     assert!(!send_snapshot(&one, id, misaddressed, contents.clone()).await);
     let message = snapshot(&one, id, 77);
     assert!(two.node.snapshots.lock().unwrap().is_empty());

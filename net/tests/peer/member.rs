@@ -1,4 +1,4 @@
-//! A member reduced to its peer port: a transport, a service, and a node with fixed answers.
+//! Test fixture for a member's peer port: a transport, a service and a stub node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::fixed_node::FixedNode;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// Nothing here takes this long unless it is stuck.
+/// Timeout for every wait. Only a stuck test reaches it.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Member {
@@ -32,7 +32,7 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) async fn start(id: u64) -> Self {
-        Self::start_at(id, "127.0.0.1:0".parse().expect("an address")).await
+        Self::start_at(id, "127.0.0.1:0".parse().unwrap()).await
     }
 
     pub(crate) async fn start_at(id: u64, address: SocketAddr) -> Self {
@@ -40,8 +40,8 @@ impl Member {
     }
 
     pub(crate) async fn start_with(id: u64, address: SocketAddr, config: TransportConfig) -> Self {
-        let listener = TcpListener::bind(address).await.expect("the port is free");
-        let address = listener.local_addr().expect("bound");
+        let listener = TcpListener::bind(address).await.unwrap();
+        let address = listener.local_addr().unwrap();
         let identity = Identity {
             member: MemberId(id),
             cluster: CLUSTER,
@@ -55,7 +55,7 @@ impl Member {
             Handle::current(),
             move |batch| {
                 for event in batch {
-                    // The receiver is gone when a test ends.
+                    // The receiver is dropped when the test ends.
                     let _ = sender.send(event);
                 }
             },
@@ -73,7 +73,7 @@ impl Member {
         }
     }
 
-    /// Ends the member and all its connections; its port is free again.
+    /// Stops the member, closing its connections and releasing its port.
     pub(crate) async fn stop(self) {
         self.server.abort();
         let _ = self.server.await;
@@ -103,11 +103,11 @@ impl Member {
     pub(crate) async fn event(&mut self) -> PeerEvent {
         timeout(TEST_TIMEOUT, self.events.recv())
             .await
-            .expect("an event within patience")
-            .expect("the transport lives")
+            .unwrap()
+            .unwrap()
     }
 
-    /// The next message; reports of unreachable peers before it are skipped.
+    /// Returns the next received message, skipping all other events.
     pub(crate) async fn message(&mut self) -> Message {
         loop {
             if let PeerEvent::Received { from, message } = self.event().await {
@@ -129,9 +129,9 @@ impl Member {
                 ticker.tick().await;
             }
         });
-        waited
-            .await
-            .unwrap_or_else(|_| panic!("still {:?}", self.transport.statuses()));
+        waited.await.unwrap_or_else(|_| {
+            panic!("timed out; link statuses: {:?}", self.transport.statuses())
+        });
     }
 
     /// Waits until both streams to `peer` are open.
@@ -141,7 +141,7 @@ impl Member {
     }
 }
 
-/// Two members that know each other.
+/// Starts two members that have each other as peers.
 pub(crate) async fn pair() -> (Member, Member) {
     let (one, two) = (Member::start(1).await, Member::start(2).await);
     one.transport.update_peers(vec![two.peer()]);

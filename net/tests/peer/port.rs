@@ -1,4 +1,4 @@
-//! What the peer port answers, to members and to others.
+//! Tests of the peer port's HTTP responses to valid and invalid requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +11,18 @@ use tokio::net::TcpStream;
 use super::fixed_node::{LEASE, LEASE_STUCK};
 use super::member::{CLUSTER, Member, heartbeat, pair};
 
-/// Sends bytes, then reads until the port closes the connection or has sent a whole head and `body` is in it.
+/// Sends `request` and returns everything that the server writes until it closes the connection.
 async fn exchange(member: &Member, request: &[u8]) -> String {
-    let mut stream = TcpStream::connect(member.address).await.expect("connects");
-    stream.write_all(request).await.expect("is read");
+    let mut stream = TcpStream::connect(member.address).await.unwrap();
+    stream.write_all(request).await.unwrap();
     let mut response = Vec::new();
-    // A reset after the answer is as good as an end.
+    // A connection reset after the response counts as EOF.
     let _ = stream.read_to_end(&mut response).await;
     String::from_utf8_lossy(&response).into_owned()
 }
 
-/// A request with the headers of member 2, some of them replaced or (with an empty value) left out.
+/// Sends a request with member 2's headers and returns the response. `changes` overrides headers,
+/// and an empty value removes one.
 async fn send_request(
     member: &Member,
     line: &str,
@@ -207,8 +208,8 @@ async fn malformed_request_affects_only_its_connection() {
         huge.as_bytes(),
         long_header.as_bytes(),
     ] {
-        let mut stream = TcpStream::connect(one.address).await.expect("connects");
-        // The port may hang up before it has read everything.
+        let mut stream = TcpStream::connect(one.address).await.unwrap();
+        // The server may close the connection before it has read everything.
         let _ = stream.write_all(garbage).await;
         let _ = stream.shutdown().await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -221,10 +222,8 @@ async fn malformed_request_affects_only_its_connection() {
 #[tokio::test]
 async fn malformed_stream_is_redialed() {
     let mut one = Member::start(1).await;
-    let fake_peer = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("a port");
-    let peer_urls = vec![format!("http://{}", fake_peer.local_addr().expect("bound"))];
+    let fake_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer_urls = vec![format!("http://{}", fake_peer.local_addr().unwrap())];
     one.transport
         .update_peers(vec![quorate_core::boundary::Peer {
             member: MemberId(2),
@@ -233,14 +232,14 @@ async fn malformed_stream_is_redialed() {
     let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff\r\n";
     let mut dials = 0;
     while dials < 6 {
-        let (mut stream, _) = fake_peer.accept().await.expect("accepts");
+        let (mut stream, _) = fake_peer.accept().await.unwrap();
         let mut request = vec![0; 1024];
-        let read = stream.read(&mut request).await.expect("reads");
+        let read = stream.read(&mut request).await.unwrap();
         if request[..read].starts_with(b"GET /raft/stream/") {
             dials += 1;
         }
-        stream.write_all(response).await.expect("is read");
-        // Held open until the member has hung up.
+        stream.write_all(response).await.unwrap();
+        // Keep the connection open until the member closes it.
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
     one.wait(MemberId(2), |status| status.received_failures >= 4)
@@ -265,25 +264,17 @@ async fn connection_without_complete_request_is_closed() {
 async fn peer_queries_and_lease_requests_are_served() {
     let (one, two) = pair().await;
     let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
-    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).expect("a URL");
+    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).unwrap();
 
-    let (cluster, members) = client.members(&endpoint).await.expect("members");
+    let (cluster, members) = client.members(&endpoint).await.unwrap();
     assert_eq!((cluster, members[0].id), (CLUSTER, 9));
-    assert_eq!(
-        client.versions(&endpoint).await.expect("versions").cluster,
-        "3.7.0"
-    );
-    assert!(
-        !client
-            .downgrade_enabled(&endpoint)
-            .await
-            .expect("downgrade")
-    );
+    assert_eq!(client.versions(&endpoint).await.unwrap().cluster, "3.7.0");
+    assert!(!client.downgrade_enabled(&endpoint).await.unwrap());
 
     let hash = client
         .hash_kv(&endpoint, CLUSTER, Revision(0))
         .await
-        .expect("hash");
+        .unwrap();
     assert_eq!(
         (hash.hash, hash.compact_revision, hash.hash_revision),
         (4, -1, 10)
@@ -291,7 +282,7 @@ async fn peer_queries_and_lease_requests_are_served() {
     let error = client
         .hash_kv(&endpoint, CLUSTER, Revision(11))
         .await
-        .expect_err("in the future")
+        .unwrap_err()
         .to_string();
     assert!(
         error.contains("400") && error.ends_with("mvcc: required revision is a future revision"),
@@ -300,20 +291,14 @@ async fn peer_queries_and_lease_requests_are_served() {
     let error = client
         .hash_kv(&endpoint, ClusterId(5), Revision(0))
         .await
-        .expect_err("foreign")
+        .unwrap_err()
         .to_string();
     assert!(
         error.contains("412") && error.ends_with("cluster ID mismatch"),
         "{error}"
     );
 
-    assert_eq!(
-        two.transport
-            .lease_renew(one.id, LEASE)
-            .await
-            .expect("renewed"),
-        60
-    );
+    assert_eq!(two.transport.lease_renew(one.id, LEASE).await.unwrap(), 60);
     let missing = two.transport.lease_renew(one.id, LeaseId(1)).await;
     assert!(matches!(missing, Err(CallError::NotFound(text)) if text == "lease not found"));
     let stuck = two.transport.lease_renew(one.id, LEASE_STUCK).await;
@@ -324,7 +309,7 @@ async fn peer_queries_and_lease_requests_are_served() {
         .transport
         .lease_time_to_live(one.id, LEASE, true)
         .await
-        .expect("lease");
+        .unwrap();
     assert_eq!(
         (lease.id, lease.ttl, lease.granted_ttl, lease.keys.len()),
         (LEASE.0, 5, 60, 1)
@@ -390,9 +375,9 @@ async fn idle_connections_do_not_block_requests() {
     let one = Arc::new(Member::start(1).await);
     let mut idle = Vec::new();
     for _ in 0..100 {
-        idle.push(TcpStream::connect(one.address).await.expect("connects"));
+        idle.push(TcpStream::connect(one.address).await.unwrap());
     }
     let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
-    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).expect("a URL");
-    client.versions(&endpoint).await.expect("is answered");
+    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).unwrap();
+    client.versions(&endpoint).await.unwrap();
 }

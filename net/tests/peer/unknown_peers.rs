@@ -1,4 +1,5 @@
-//! What a member makes of a peer that is another one, no member at all, or silent.
+//! Tests for a peer address at which the wrong member, a non-member or an unresponsive server
+//! listens.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::member::{Member, heartbeat};
 
-/// Waits for a message from the peer. No event may say meanwhile that the member was removed.
+/// Connects both members and waits for a message from `peer`. Panics if `member` is reported as
+/// removed first.
 async fn expect_message_from(member: &mut Member, peer: &Member) {
     peer.transport.update_peers(vec![member.peer()]);
     member.transport.update_peers(vec![peer.peer()]);
@@ -19,32 +21,32 @@ async fn expect_message_from(member: &mut Member, peer: &Member) {
         match member.event().await {
             PeerEvent::Unreachable(_) => {}
             PeerEvent::Received { message, .. } => return assert_eq!(message.commit, 7),
-            PeerEvent::Removed { by } => panic!("{by:?} has nothing to say about that"),
+            PeerEvent::Removed { by } => panic!("unexpected removal reported by {by:?}"),
         }
     }
 }
 
-/// A server that listens where a peer should be.
+/// A raw TCP server that listens at a peer's address.
 struct FakePeer(TcpListener);
 
 impl FakePeer {
     async fn listen() -> Self {
-        Self(TcpListener::bind("127.0.0.1:0").await.expect("a port"))
+        Self(TcpListener::bind("127.0.0.1:0").await.unwrap())
     }
 
     fn as_peer(&self, member: MemberId) -> Peer {
-        let address = self.0.local_addr().expect("bound");
+        let address = self.0.local_addr().unwrap();
         Peer {
             member,
             peer_urls: vec![format!("http://{address}")],
         }
     }
 
-    /// The next request: its method and path, and its connection.
+    /// Accepts the next request, and returns its method and path together with the connection.
     async fn next_request(&self) -> (String, TcpStream) {
-        let (mut stream, _) = self.0.accept().await.expect("accepts");
+        let (mut stream, _) = self.0.accept().await.unwrap();
         let mut request = vec![0; 4096];
-        let read = stream.read(&mut request).await.expect("reads");
+        let read = stream.read(&mut request).await.unwrap();
         let request = String::from_utf8_lossy(&request[..read]);
         let line = request.split(" HTTP").next().unwrap_or_default();
         (line.to_owned(), stream)
@@ -77,7 +79,8 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
         "200 OK\r\nX-Server-Version: nonsense\r\n",
         "200 OK\r\nX-Server-Version: \r\nX-Min-Cluster-Version: 3\r\n",
     ] {
-        // Both anew: a message would be lost on a stream that the last round has left.
+        // Start new members in each iteration, because a stream left from the previous one could
+        // lose a message.
         let (mut one, two) = (Member::start(1).await, Member::start(2).await);
         let fake_peer = FakePeer::listen().await;
         one.transport.update_peers(vec![fake_peer.as_peer(two.id)]);
@@ -87,7 +90,7 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
             let (request_line, mut stream) = fake_peer.next_request().await;
             let response =
                 format!("HTTP/1.1 {response}Connection: close\r\nContent-Length: 0\r\n\r\n");
-            // It may have given up.
+            // The member may already have closed the connection.
             let _ = stream.write_all(response.as_bytes()).await;
             pending.retain(|line| !request_line.starts_with(line));
         }
@@ -102,18 +105,18 @@ async fn silent_peer_becomes_inactive() {
         read_timeout: Duration::from_millis(50),
         ..TransportConfig::new(Duration::from_secs(1))
     };
-    let address = "127.0.0.1:0".parse().expect("an address");
+    let address = "127.0.0.1:0".parse().unwrap();
     let one = Member::start_with(1, address, config).await;
     let fake_peer = FakePeer::listen().await;
     let two = MemberId(2);
     one.transport.update_peers(vec![fake_peer.as_peer(two)]);
-    // Both streams open, and then nothing arrives any more, not even the end.
+    // Accept both streams and then send nothing, not even EOF.
     let mut open = Vec::new();
     while open.len() < 2 {
         let (request_line, mut stream) = fake_peer.next_request().await;
         if request_line.starts_with("GET /raft/stream/") {
             let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
-            stream.write_all(response).await.expect("it listens");
+            stream.write_all(response).await.unwrap();
             open.push(stream);
         }
     }

@@ -1,7 +1,7 @@
-//! JSON Web Tokens as etcd makes and reads them: the claims `username`, `revision` and `exp`.
+//! Signs and verifies JSON Web Tokens with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! The algorithm is the configured one and never the token's choice. A token is bound to the auth revision of its
-//! login: every change of users or roles makes all of them old.
+//! Verification always uses the configured algorithm, never one chosen by the token. A token is
+//! bound to the auth revision of its login, so any change to users or roles makes all tokens stale.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::IssueError;
 use super::keys::Keys;
 
-/// Longer tokens are not looked at.
+/// The maximum token length. Longer tokens are rejected without being parsed.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// Signs and verifies tokens.
@@ -30,7 +30,8 @@ struct Header {
     typ: String,
 }
 
-/// In Go's order. Numbers are floating point in JSON, and so in etcd.
+/// The claims of a new token, in the order that Go serializes them. etcd parses the numbers as
+/// floating point, like all JSON numbers.
 #[derive(Serialize)]
 struct Claims<'a> {
     exp: u64,
@@ -51,7 +52,7 @@ impl Jwt {
         Self { keys, ttl }
     }
 
-    /// A token for a user at an auth revision.
+    /// Returns a signed token for the user and auth revision in `identity`.
     pub(super) fn sign(&self, identity: &Identity) -> Result<String, IssueError> {
         self.sign_until(identity, unix_time().saturating_add(self.ttl))
     }
@@ -74,7 +75,8 @@ impl Jwt {
         ))
     }
 
-    /// Whose a token is; `None` if it is not signed by our key, or over.
+    /// Returns the token's user, or `None` if the token is malformed, is not signed with the
+    /// configured key, or is outside its validity period.
     pub(super) fn verify(&self, token: &str) -> Option<Identity> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
@@ -101,7 +103,8 @@ impl Jwt {
 }
 
 fn encode_segment(value: &impl Serialize) -> String {
-    URL_SAFE_NO_PAD.encode(serde_json::to_vec(value).expect("texts and numbers are JSON"))
+    URL_SAFE_NO_PAD
+        .encode(serde_json::to_vec(value).expect("strings and integers serialize to JSON"))
 }
 
 fn decode_segment<T: for<'a> Deserialize<'a>>(segment: &str) -> Option<T> {
@@ -120,8 +123,8 @@ mod tests {
     use super::*;
 
     fn jwt(secret: &[u8]) -> Jwt {
-        let method = Method::from_name("HS256").expect("it is known");
-        let keys = Keys::load(method, None, Some(secret)).expect("any bytes are a secret");
+        let method = Method::from_name("HS256").unwrap();
+        let keys = Keys::load(method, None, Some(secret)).unwrap();
         Jwt::new(keys, Duration::from_secs(60))
     }
 
@@ -134,7 +137,7 @@ mod tests {
 
     #[test]
     fn token_verifies_only_with_the_signing_key() {
-        let token = jwt(b"secret").sign(&alice()).expect("it signs");
+        let token = jwt(b"secret").sign(&alice()).unwrap();
         assert_eq!(jwt(b"secret").verify(&token), Some(alice()));
         assert_eq!(jwt(b"other").verify(&token), None);
     }
@@ -142,11 +145,11 @@ mod tests {
     #[test]
     fn tampered_tokens_are_rejected() {
         let jwt = jwt(b"secret");
-        let token = jwt.sign(&alice()).expect("it signs");
+        let token = jwt.sign(&alice()).unwrap();
         for at in 0..token.len() {
             let mut bytes = token.clone().into_bytes();
             bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
-            let tampered = String::from_utf8(bytes).expect("it is ASCII");
+            let tampered = String::from_utf8(bytes).unwrap();
             assert_eq!(jwt.verify(&tampered), None, "byte {at}");
         }
         for bad in ["", ".", "..", "a.b", "a.b.c", &token[..token.len() - 1]] {
@@ -169,7 +172,7 @@ mod tests {
             };
             let signing_input = format!("{}.{}", encode_segment(&header), encode_segment(&claims));
             assert_eq!(jwt.verify(&format!("{signing_input}.")), None);
-            let signature = jwt.keys.sign(signing_input.as_bytes()).expect("it signs");
+            let signature = jwt.keys.sign(signing_input.as_bytes()).unwrap();
             let token = format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature));
             assert_eq!(jwt.verify(&token), None, "{alg}");
         }
@@ -178,7 +181,7 @@ mod tests {
     #[test]
     fn expired_token_is_rejected() {
         let jwt = jwt(b"secret");
-        let expired = jwt.sign_until(&alice(), unix_time()).expect("it signs");
+        let expired = jwt.sign_until(&alice(), unix_time()).unwrap();
         assert_eq!(jwt.verify(&expired), None);
     }
 }

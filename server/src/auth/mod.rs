@@ -1,13 +1,12 @@
-//! Authentication: tokens, their kinds, and passwords.
+//! Authentication: verifies passwords with bcrypt, and issues and validates simple tokens and JWTs.
 //!
-//! What a user may do is the core's question (`quorate_core::auth`); here a token becomes a user, and a password the
-//! right to a token. Nothing here is replicated, and nothing of it may hold up an IO thread: passwords are hashed on
-//! threads of their own.
+//! Authorization is in `quorate_core::auth`. The state in this module is not replicated. The module
+//! must never block an IO thread, so passwords are hashed on the blocking thread pool.
 //!
 //! ```text
-//!   token  ──► simple: known since its login was applied, until it was not used for a while
-//!          ──► JWT:    signed by this cluster's key, at the auth revision of its login
-//!   password ──► bcrypt, a few at a time ──► login through the log ──► token
+//!   token  ──► simple: valid from when its login is applied until it is unused for the TTL
+//!          ──► JWT:    signed with the cluster's key, bound to the auth revision of its login
+//!   password ──► bcrypt, bounded concurrency ──► login proposed through Raft ──► token
 //! ```
 
 mod jwt;
@@ -26,34 +25,35 @@ use crate::clock::Clock;
 pub use crate::compat::auth::*;
 use crate::config::Config;
 
-/// The random letters of a simple token; etcd's number.
+/// The number of random letters in a simple token, as in etcd.
 const TOKEN_PREFIX_LEN: usize = 16;
 
-/// What turns credentials into users.
+/// Maps credentials (passwords and tokens) to users.
 #[derive(Debug)]
 pub struct Authenticator {
-    /// The rules as they are applied.
+    /// The currently applied users, roles and permissions.
     pub(crate) rules: AuthView,
-    /// Hashes and compares.
+    /// Hashes and verifies passwords.
     pub(crate) passwords: PasswordHasher,
     kind: TokenKind,
     tokens: SimpleTokens,
     clock: Clock,
 }
 
-/// What a token says.
+/// The result of validating a token.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TokenLookup {
-    /// Whose it is.
+    /// The token is valid and belongs to this user.
     User(Identity),
-    /// It may be good once this member has applied so much.
+    /// The token is unknown, but this member may not have applied its login yet. Holds the Raft
+    /// index in the token; the login is the entry after that index.
     PendingLogin(Index),
-    /// It is good for nothing.
+    /// The token is invalid.
     Invalid,
 }
 
 impl Authenticator {
-    /// With the token kind and the cost of the configuration.
+    /// Creates an authenticator with the token type, token TTL and bcrypt cost in `config`.
     pub fn new(config: &Config, rules: AuthView, clock: Clock) -> Result<Self, AuthOptionsError> {
         Ok(Self {
             rules,
@@ -64,18 +64,20 @@ impl Authenticator {
         })
     }
 
-    /// Takes up what an applied entry means for tokens.
+    /// Updates the simple tokens after an auth entry was applied. Does nothing for other token
+    /// types.
     pub(crate) fn on_change(&self, change: TokenChange) {
         if matches!(self.kind, TokenKind::Simple) {
             self.tokens.on_change(self.clock.now(), change);
         }
     }
 
-    /// Whose a token is; the use of a simple token prolongs it.
+    /// Validates a token and returns its user. Using a simple token resets its TTL.
     pub(crate) fn look_up(&self, token: &str) -> TokenLookup {
         match &self.kind {
             TokenKind::Simple => {
-                // The rules first: what is checked at this revision may not have changed since.
+                // Read the auth revision before the token, so that a concurrent auth change makes
+                // the identity stale instead of going unnoticed.
                 let revision = self.rules.rules().revision();
                 match self.tokens.use_token(self.clock.now(), token) {
                     Some(user) => TokenLookup::User(Identity { user, revision }),
@@ -90,7 +92,8 @@ impl Authenticator {
         }
     }
 
-    /// The random part of the next token.
+    /// Generates the random prefix of a new simple token. Returns an empty string for other token
+    /// types.
     pub(crate) fn token_prefix(&self) -> String {
         match self.kind {
             TokenKind::Simple => tokens::random_letters(TOKEN_PREFIX_LEN),
@@ -98,7 +101,8 @@ impl Authenticator {
         }
     }
 
-    /// The token of a login that was applied, given the simple one that the entry makes.
+    /// Returns the token for an applied login: `simple_token`, which applying the entry produced,
+    /// or a newly signed JWT.
     pub(crate) fn issue(
         &self,
         simple_token: String,
@@ -112,16 +116,16 @@ impl Authenticator {
     }
 }
 
-/// Why there is no token for a user who knows the password.
+/// The reason that no token can be issued although the password is correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IssueError {
     /// `--auth-token` is empty.
     #[error("cannot issue a token because --auth-token is empty")]
     NoTokens,
-    /// There is no private key here.
+    /// This member has only the public key, so it can verify tokens but not sign them.
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
-    /// The key does not sign.
+    /// Signing with the private key failed.
     #[error("auth: cannot sign the token with the configured key")]
     SigningFailed,
 }

@@ -1,4 +1,4 @@
-//! `--auth-token`: the kind of token, and the options of JWT.
+//! Parses `--auth-token`, which selects the token type and the JWT options.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,36 +7,36 @@ use super::jwt::Jwt;
 use super::keys::{KeyError, Keys, Method};
 use crate::config::go_duration;
 
-/// What JWT tokens live for unless `ttl` says otherwise.
+/// The lifetime of a JWT if the `ttl` option is not set.
 const DEFAULT_JWT_TTL: Duration = Duration::from_secs(300);
 
-/// The kinds of token.
+/// The type of auth token that a member issues.
 #[derive(Debug)]
 pub enum TokenKind {
-    /// Random letters, kept by each member.
+    /// A random string that each member stores in memory.
     Simple,
-    /// Signed.
+    /// A signed JSON Web Token.
     Jwt(Box<Jwt>),
-    /// No user gets one: users are known by their certificates alone.
+    /// No tokens are issued. Users can authenticate only with client certificates.
     None,
 }
 
-/// Why the options cannot be used; in etcd's words where it has some.
+/// An invalid `--auth-token` value. The messages match etcd's where it has an equivalent.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthOptionsError {
-    /// Not of the form `kind,name=value,…`, or of an unknown kind.
+    /// The value does not have the form `kind,name=value,…`, or names an unknown token type.
     #[error("auth: invalid auth options")]
     Shape,
-    /// An option of JWT that cannot be read.
+    /// A JWT option is invalid or names an unreadable file.
     #[error("auth: invalid auth options ({0})")]
     Option(String),
-    /// The keys do not fit.
+    /// The JWT keys are missing, malformed or mismatched.
     #[error(transparent)]
     Key(#[from] KeyError),
 }
 
 impl TokenKind {
-    /// Reads the flag, and the files that it names.
+    /// Parses the value of `--auth-token` and loads the key files that it names.
     pub fn parse(text: &str) -> Result<Self, AuthOptionsError> {
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
@@ -102,14 +102,9 @@ mod tests {
 
     #[test]
     fn hmac_needs_a_private_key_and_files_must_exist() {
-        let missing = TokenKind::parse("jwt,sign-method=HS256").expect_err("no key");
+        let missing = TokenKind::parse("jwt,sign-method=HS256").unwrap_err();
         assert_eq!(missing.to_string(), "auth: missing key data");
         let absent = TokenKind::parse("jwt,sign-method=HS256,priv-key=/nonexistent/key");
-        assert!(
-            absent
-                .expect_err("no file")
-                .to_string()
-                .contains("/nonexistent/key")
-        );
+        assert!(absent.unwrap_err().to_string().contains("/nonexistent/key"));
     }
 }

@@ -1,7 +1,7 @@
-//! Passwords: bcrypt, on threads of its own and a few at a time.
+//! Hashes and verifies passwords with bcrypt on the blocking thread pool, with bounded concurrency.
 //!
-//! One hash takes some 50 ms of a processor by intention. Tried passwords must not take all processors of the member:
-//! no more than [`Passwords::at_once`] are hashed at one time, and waiting calls are counted.
+//! By design, one hash takes about 50 ms of CPU time. To keep login attempts from occupying every
+//! CPU, at most [`PasswordHasher::max_concurrency`] hashes run at once, and the queue is bounded.
 
 use std::sync::Arc;
 
@@ -14,16 +14,17 @@ use tokio::sync::Semaphore;
 
 use crate::accounting::charge_to_current_client;
 
-/// Longer passwords would be cut, and are refused.
+/// bcrypt's input limit. Longer passwords are rejected, because bcrypt would truncate them.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// Passwords that wait for their turn; more are refused at once.
+/// The maximum number of queued or running bcrypt operations. Further requests are rejected
+/// immediately.
 const QUEUED_MAX: usize = 256;
 
-/// etcd's words when a user without password is asked for one.
+/// etcd's error message for a password login by a user that was created without a password.
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 
-/// What hashes passwords and compares them.
+/// Hashes and verifies passwords.
 #[derive(Debug)]
 pub(crate) struct PasswordHasher {
     cost: u32,
@@ -40,12 +41,13 @@ impl PasswordHasher {
         }
     }
 
-    /// All processors but one, which is left for everything else.
+    /// Returns the number of hashes that may run at once: one per CPU, leaving one CPU for other
+    /// work if there are several.
     fn max_concurrency() -> usize {
         std::thread::available_parallelism().map_or(1, |cpus| cpus.get().saturating_sub(1).max(1))
     }
 
-    /// The hash of a new password, as an entry carries it.
+    /// Hashes a new password and returns the hash in base64, the form that a Raft entry carries.
     pub(crate) async fn hash(&self, password: String) -> Result<String, RequestError> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(RequestError::Other(
@@ -63,7 +65,8 @@ impl PasswordHasher {
         }
     }
 
-    /// Whether a user knows its password; answers with the user, and the auth revision at which that was so.
+    /// Verifies a user's password. Returns the user and the auth revision at which the password was
+    /// checked.
     pub(crate) async fn check(
         &self,
         rules: &Rules,
@@ -95,7 +98,8 @@ impl PasswordHasher {
         }
     }
 
-    /// Runs `work` on another thread when it is its turn. A caller that goes away gives up its place, not the work.
+    /// Runs `work` on the blocking thread pool once a permit is available. Dropping the future
+    /// releases its queue slot, but does not cancel work that has started.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -106,7 +110,7 @@ impl PasswordHasher {
         let permit = Arc::clone(&self.hash_permits)
             .acquire_owned()
             .await
-            .expect("it is never closed");
+            .expect("the semaphore is never closed");
         let run = move || {
             let _permit = permit;
             work()
@@ -146,11 +150,8 @@ mod tests {
 
     #[tokio::test]
     async fn hash_matches_only_its_password() {
-        let hashed = passwords()
-            .hash("pässword".into())
-            .await
-            .expect("it is short");
-        let hash = STANDARD.decode(hashed).expect("base64");
+        let hashed = passwords().hash("pässword".into()).await.unwrap();
+        let hash = STANDARD.decode(hashed).unwrap();
         assert!(hash.starts_with(b"$2a$04$"));
         let auth = rules(&hash);
         let identity = passwords().check(auth.rules(), "alice", "pässword").await;
@@ -176,7 +177,8 @@ mod tests {
 
     #[tokio::test]
     async fn verifies_hashes_generated_by_go() {
-        // bcrypt.GenerateFromPassword([]byte("allmine"), 10) of golang.org/x/crypto, from its own tests.
+        // bcrypt.GenerateFromPassword([]byte("allmine"), 10) of golang.org/x/crypto, from its own
+        // tests.
         let auth = rules(b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga");
         assert!(
             passwords()
@@ -206,7 +208,7 @@ mod tests {
         let passwords = passwords();
         let permits = Arc::clone(&passwords.queue_permits)
             .try_acquire_many_owned(QUEUED_MAX as u32)
-            .expect("nobody waits");
+            .unwrap();
         assert_eq!(
             passwords.hash("x".into()).await,
             Err(RequestError::RequestTooManyRequests)

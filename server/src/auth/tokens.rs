@@ -1,4 +1,5 @@
-//! Simple tokens: random letters and the index of their login, kept in memory for as long as they are used.
+//! The in-memory table of simple tokens, with sliding expiration. A token consists of random
+//! letters and the Raft index of its login.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,14 +9,14 @@ use quorate_core::auth::TokenChange;
 use quorate_core::types::{Index, Time};
 use rand::RngExt as _;
 
-/// etcd's alphabet.
+/// The characters that etcd uses in a token's random prefix.
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-/// What `--auth-token-ttl=0` means.
+/// The TTL that applies when `--auth-token-ttl` is 0.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
-/// Between two searches for tokens whose time is over.
+/// The minimum time between two scans for expired tokens.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The tokens that are good on this member.
+/// The simple tokens that this member accepts.
 #[derive(Debug)]
 pub(super) struct SimpleTokens {
     ttl: Duration,
@@ -55,7 +56,8 @@ impl SimpleTokens {
         }
     }
 
-    /// The user of a token, which is good for its whole time again.
+    /// Returns the token's user and resets the token's TTL. Returns `None` if the token is unknown
+    /// or expired.
     pub(super) fn use_token(&self, now: Time, token: &str) -> Option<String> {
         let mut table = self.lock();
         let login = table
@@ -72,7 +74,8 @@ impl SimpleTokens {
 }
 
 impl TokenTable {
-    /// Forgets tokens whose time is over. Each login may look at all, but not more often than once a while.
+    /// Removes expired tokens. Every login calls this, so the full scan runs at most once per
+    /// [`SWEEP_INTERVAL`].
     fn sweep(&mut self, now: Time) {
         if now >= self.sweep_at {
             self.logins.retain(|_, login| now < login.expires_at);
@@ -81,10 +84,10 @@ impl TokenTable {
     }
 }
 
-/// The number in a token, if it has the shape of one.
+/// Parses the Raft index from a token of the form `<letters>.<index>`.
 pub(super) fn index_of(token: &str) -> Option<Index> {
     let (_, number) = token.split_once('.')?;
-    // What Go reads as a number has digits alone; a second dot is none.
+    // Accept only digits, as Go's parser does. This rejects a sign or a second dot.
     let has_digits = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
     has_digits.then(|| number.parse().ok().map(Index)).flatten()
 }
@@ -121,7 +124,7 @@ mod tests {
         assert_eq!(tokens.use_token(at(598), "a.1").as_deref(), Some("alice"));
         assert_eq!(tokens.use_token(at(898), "a.1"), None);
         tokens.on_change(at(900), assigned("b.2", "bob"));
-        assert_eq!(tokens.lock().logins.len(), 1, "what is over is forgotten");
+        assert_eq!(tokens.lock().logins.len(), 1, "expired tokens are removed");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use super::snapshots::{CapturedSnapshot, SnapshotSource, upload_snapshot};
 use super::wal::WalReader;
 use crate::state::ServerState;
 
-/// How often the state machine gets new observations.
+/// The interval at which new observations are passed to the state machine.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -30,20 +30,21 @@ pub(super) struct Driver {
     pub(super) executor: Arc<Executor>,
 }
 
-/// Everything that actions operate on.
+/// The resources that backup actions operate on.
 #[derive(Debug)]
 pub(super) struct Executor {
     pub(super) target: BackupTarget,
     pub(super) state: Arc<ServerState>,
     pub(super) wal: Mutex<WalReader>,
     pub(super) snapshots: SnapshotSource,
-    /// The image between `TakeImage` and `UploadImage`.
+    /// The snapshot that `TakeImage` created and `UploadImage` has not yet consumed.
     pub(super) pending_snapshot: Mutex<Option<CapturedSnapshot>>,
 }
 
 impl Driver {
-    /// Runs until it is stopped and the final upload has succeeded or failed. Responds to each of
-    /// `flushes` when everything applied before it has been uploaded, or that has failed.
+    /// Runs until `stopped` fires and the final upload has succeeded or failed. Acknowledges each
+    /// request on `flushes` once the upload of all entries applied before it has succeeded or
+    /// failed.
     pub(super) async fn run(
         mut self,
         mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
@@ -75,7 +76,7 @@ impl Driver {
                     self.upload_everything();
                 }
                 Some(finished) = running.join_next() => {
-                    let (lane, result) = finished.expect("an action's panic is its result");
+                    let (lane, result) = finished.expect("run_action converts panics to errors");
                     self.receive_observations();
                     self.writer.complete(self.observer.now(), lane, result);
                 }
@@ -98,8 +99,8 @@ impl Driver {
     }
 }
 
-/// Operations on a directory block, so they get their own thread: a hung mount must not stop
-/// the other lanes or the metrics.
+/// Executes an action in its own task. Operations on a directory target block, so they run on the
+/// blocking thread pool: a hung mount must not stall the other lanes or the metrics.
 async fn run_action(
     executor: Arc<Executor>,
     lane: Lane,
@@ -138,13 +139,14 @@ impl Executor {
                 Ok(outcome)
             }
             Action::UploadImage(path) => {
-                // First, because abandoned uploads may be what keeps the image from fitting.
+                // Remove abandoned uploads first, because they may occupy the space that the
+                // snapshot needs.
                 if let Err(error) = self.target.remove_stale_uploads(self.state.cluster.0) {
                     warn!(%error, "cannot remove abandoned uploads");
                 }
                 let captured = self.pending_snapshot.lock().await.take();
                 let snapshot = captured
-                    .expect("an image is taken before its upload")
+                    .expect("a snapshot is taken before it is uploaded")
                     .snapshot;
                 let bytes =
                     upload_snapshot(snapshot, &self.target, &path, &self.state.metrics).await?;
@@ -181,7 +183,7 @@ impl Executor {
                 }
                 Outcome::Done
             }
-            action => unreachable!("the driver does not know {action:?}"),
+            action => unreachable!("unsupported backup action {action:?}"),
         })
     }
 }

@@ -1,13 +1,14 @@
-//! Backups that make themselves, while this member leads.
+//! Continuous backup: the leader uploads snapshots and applied Raft entries to a backup target.
 //!
 //! ```text
-//!   main thread ─► status observations ─► Writer (sans-IO) ─► actions ─► Driver ─► Place
-//!   log thread ──► copies of applied entries ─────────────────────────────┤
-//!   main thread ─► images ────────────────────────────────────────────────┘
+//!   main thread ─► status observations ─► Writer (sans-IO) ─► actions ─► Driver ─► target
+//!   WAL thread ──► copies of applied entries ─────────────────────────────┤
+//!   main thread ─► snapshots ─────────────────────────────────────────────┘
 //! ```
 //!
-//! All of it happens on a thread that nothing waits for. A place that is slow, full or away costs the member neither time
-//! nor memory: at most one segment waits, and what is in the log meanwhile is read from there later.
+//! The backup runs on a background thread that request handling never waits for. A slow, full or
+//! unreachable target adds neither latency nor memory use: at most one segment is buffered, and
+//! newer entries are read from the WAL later.
 
 mod driver;
 mod observer;
@@ -35,13 +36,13 @@ use crate::host;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 
-/// How long a member that ends waits for its last writes to be backed up.
+/// The total time that shutdown waits for the last writes to be backed up.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The part of that time that may pass before the leadership transfer.
+/// The part of [`SHUTDOWN_TIMEOUT`] that may be spent flushing before the leadership transfer.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The thread that makes backups.
+/// A handle to the backup thread.
 #[derive(Debug)]
 pub(crate) struct Backup {
     flush: mpsc::Sender<oneshot::Sender<()>>,
@@ -52,7 +53,8 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// Starts it. `event_loop` is that of the calling thread, `copied` is where the log thread puts what it is asked for.
+    /// Starts the backup thread. `event_loop` must belong to the calling thread. Entries are
+    /// requested from the WAL thread through `wal_queue` and arrive on `copied`.
     pub(crate) fn start(
         config: &Config,
         options: &Backups,
@@ -88,7 +90,7 @@ impl Backup {
         let (exit, exited) = oneshot::channel();
         let run = move || async move {
             driver.run(flushes, stopped).await;
-            // Nobody may wait for it.
+            // The receiver may already have been dropped.
             let _ = exit.send(());
         };
         host::Runtime::new()?.start("backup", ThreadPriority::Background, run)?;
@@ -113,7 +115,8 @@ impl Backup {
         self.flush_time += start.elapsed();
     }
 
-    /// Has it write what there is, and waits for that, but not for a place that does not answer.
+    /// Stops the backup thread and waits for its final upload, for at most the remainder of
+    /// [`SHUTDOWN_TIMEOUT`].
     pub(crate) async fn close(self) {
         let _ = self.stop.send(());
         if tokio::time::timeout(

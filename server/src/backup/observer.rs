@@ -1,7 +1,7 @@
-//! Observes the member's status for the backup, on the main thread.
+//! Samples the member's Raft status on the main thread, as input for the backup state machine.
 //!
-//! The observations give entries their timestamps, so they run on followers too and never wait
-//! for the backup thread or the target.
+//! The backup derives each entry's timestamp from these observations. Sampling therefore also runs
+//! on followers, and never waits for the backup thread or the target.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use tokio::time::{sleep, timeout};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
-/// The shortest time between two observations, and so the usual precision of `--time`.
+/// The minimum time between two observations, which is the usual precision of a restore with
+/// `--time`.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The time between two linearizable reads. Each costs one round of Raft heartbeats.
@@ -33,9 +34,9 @@ impl Observer {
             state: Arc::clone(event_loop.state()),
             origin: Instant::now(),
         };
-        // The driver drains it on every tick, and never blocks.
+        // An unbounded channel is safe here: the driver drains it on every tick and never blocks.
         let (sender, receiver) = mpsc::unbounded_channel();
-        // Before any client is served, so that no write is older than the first observation.
+        // Take the first observation before any client is served, so that no write predates it.
         let _ = sender.send(observer.observe(None));
         tokio::spawn(observer.clone().follow_changes(sender.clone()));
         tokio::spawn(observer.clone().confirm(event_loop.clone(), sender));
@@ -46,14 +47,16 @@ impl Observer {
         let mut status = self.state.watch_status();
         while sender.send(self.observe(None)).is_ok() {
             sleep(CHANGE_INTERVAL).await;
-            // The timeout keeps the last observation before an election recent.
+            // The timeout forces an observation even if the status is unchanged, so the last one
+            // before an election is recent.
             let _ = timeout(CONFIRM_INTERVAL, status.changed()).await;
         }
     }
 
     async fn confirm(self, event_loop: EventLoop, sender: mpsc::UnboundedSender<Observation>) {
         while !sender.is_closed() {
-            // Until the member is published, its log may hold no request that identifies it.
+            // Until the member has published its attributes, the Raft log may contain no request
+            // that identifies this member.
             let is_ready = self.state.leader().is_some() && self.state.status().is_published;
             let before = self.now();
             if is_ready && event_loop.request(Request::ReadIndex).await.is_ok() {
@@ -63,7 +66,8 @@ impl Observer {
         }
     }
 
-    /// Reads the status. `confirmed` is the start of a linearizable read that has just succeeded.
+    /// Samples the member's status. `confirmed` is the start time of a linearizable read that has
+    /// just succeeded, if any.
     pub(super) fn observe(&self, confirmed: Option<ClockReading>) -> Observation {
         let mut observation = Observation::default();
         observation.before = confirmed.unwrap_or_else(|| self.now());
@@ -81,7 +85,7 @@ impl Observer {
         ClockReading::new(Moment::now(), self.origin.elapsed())
     }
 
-    /// Converts a monotonic time of [`Observer::now`].
+    /// Converts a monotonic timestamp from [`Observer::now`] to an `Instant`.
     pub(super) fn instant(&self, monotonic: Duration) -> Instant {
         self.origin + monotonic
     }

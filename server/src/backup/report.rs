@@ -1,4 +1,4 @@
-//! Turns the state machine's notices into log lines and metrics.
+//! Converts notices from the backup state machine to log lines and metrics.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use tracing::{error, info, warn};
 use super::observer::Observer;
 use crate::metrics::Metrics;
 
-/// How often a lasting failure is logged.
+/// The interval at which a persistent failure is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Reporter {
-    /// `--backup-dir`.
+    /// The value of `--backup-dir`.
     target: String,
     metrics: Arc<Metrics>,
     failing_since: Option<Instant>,
@@ -97,7 +97,8 @@ impl Reporter {
         self.metrics.work.backups.failures.increment();
         self.failing_since.get_or_insert_with(Instant::now);
         self.logged.retain(|(_, at)| at.elapsed() < REPEAT_INTERVAL);
-        // The path differs between attempts, and the cause comes last.
+        // Deduplicate by the root cause at the end of the message, because the path before it
+        // differs between attempts.
         let cause = error.rsplit(": ").next().unwrap_or_default();
         if self.logged.iter().all(|(known, _)| known != cause) {
             self.logged.push((cause.to_owned(), Instant::now()));

@@ -1,4 +1,5 @@
-//! Full images: asked for on the main thread, written as they are made.
+//! Full snapshots for continuous backup. A snapshot is started on the main thread and uploaded
+//! while it is being generated.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -13,16 +14,16 @@ use crate::metrics::BackupMetrics;
 use crate::metrics::Metrics;
 use crate::services::{SnapshotChunk, StreamedSnapshot, start_snapshot};
 
-/// How much is read at a time of what was put aside.
+/// The size of each read from a spill file.
 const SPILL_CHUNK_BYTES: usize = 1 << 20;
 
-/// Where an image can be had, from any thread.
+/// A handle through which any thread can request a snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotSource(
     mpsc::UnboundedSender<oneshot::Sender<Result<CapturedSnapshot, String>>>,
 );
 
-/// An image, and the moment that it shows.
+/// A snapshot stream and the wall-clock time at which its state was captured.
 #[derive(Debug)]
 pub(super) struct CapturedSnapshot {
     pub(super) snapshot: StreamedSnapshot,
@@ -30,7 +31,7 @@ pub(super) struct CapturedSnapshot {
 }
 
 impl SnapshotSource {
-    /// Answers questions on the thread of this event loop.
+    /// Spawns a task that serves snapshot requests on the thread of `event_loop`.
     pub(super) fn serve(event_loop: EventLoop) -> Self {
         let (sender, mut requests) = mpsc::unbounded_channel::<oneshot::Sender<_>>();
         tokio::spawn(async move {
@@ -38,14 +39,14 @@ impl SnapshotSource {
                 let result = start_snapshot(&event_loop).await;
                 let time = Moment::now();
                 let result = result.map(|snapshot| CapturedSnapshot { snapshot, time });
-                // Who asked may have ended.
+                // The requester may have been dropped.
                 let _ = reply.send(result.map_err(|status| status.message().to_owned()));
             }
         });
         Self(sender)
     }
 
-    /// Has one made of what is applied now.
+    /// Starts a snapshot of the currently applied state.
     pub(super) async fn take(&self) -> Result<CapturedSnapshot, String> {
         let (reply, result) = oneshot::channel();
         let shutting_down = || "the member is shutting down".to_owned();
@@ -54,7 +55,7 @@ impl SnapshotSource {
     }
 }
 
-/// Uploads an image, and returns its size.
+/// Uploads a snapshot to `path` on the backup target, and returns its size in bytes.
 pub(super) async fn upload_snapshot(
     snapshot: StreamedSnapshot,
     target: &BackupTarget,
@@ -86,7 +87,7 @@ pub(super) async fn upload_snapshot(
     }
 }
 
-/// An image on its way to its place.
+/// The state of a snapshot upload in progress.
 struct SnapshotUpload<'a> {
     target: &'a BackupTarget,
     path: &'a str,
@@ -97,7 +98,7 @@ struct SnapshotUpload<'a> {
 
 impl SnapshotUpload<'_> {
     fn begin(&mut self, length: u64) -> Result<(), String> {
-        // With the digest behind it, as `snapshot save` has it.
+        // The file ends with a 32-byte SHA-256 digest, like one written by `snapshot save`.
         let upload = self.target.start_upload(self.path, length + 32);
         self.upload = Some(upload.map_err(|error| error.to_string())?);
         Ok(())
@@ -105,7 +106,10 @@ impl SnapshotUpload<'_> {
 
     async fn write(&mut self, content: Bytes) -> Result<(), String> {
         let length = content.len() as u64;
-        let upload = self.upload.as_mut().expect("the length comes first");
+        let upload = self
+            .upload
+            .as_mut()
+            .expect("the length chunk precedes the data");
         let written = upload.write(content).await;
         written.map_err(|error| error.to_string())?;
         self.metrics.bytes.add(length);
@@ -113,7 +117,7 @@ impl SnapshotUpload<'_> {
         Ok(())
     }
 
-    /// What was put aside while the place was slow.
+    /// Uploads the part of the snapshot that was spilled to disk because the target was slow.
     async fn write_spilled(&mut self, mut spilled: File) -> Result<(), String> {
         loop {
             let mut chunk = vec![0; SPILL_CHUNK_BYTES];
@@ -129,7 +133,7 @@ impl SnapshotUpload<'_> {
     }
 
     async fn finish(self) -> Result<(), String> {
-        let upload = self.upload.expect("the length comes first");
+        let upload = self.upload.expect("the length chunk precedes the digest");
         upload.finish().await.map_err(|error| error.to_string())
     }
 }

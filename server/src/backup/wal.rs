@@ -1,4 +1,4 @@
-//! The member's own log, as its thread reads it for others.
+//! Reads Raft entries for the backup from the local WAL, through the WAL thread.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::queue::Queue;
 
-/// Asks the log thread for entries, one question at a time.
+/// Requests entries from the WAL thread, with at most one request outstanding.
 #[derive(Debug)]
 pub(super) struct WalReader {
     work: Arc<Queue<Work>>,
@@ -22,7 +22,8 @@ impl WalReader {
         Self { work, copied }
     }
 
-    /// Entries from `first` on, at most to `last`, and about so many bytes; none if the log does not go back so far.
+    /// Returns the entries from `first` through at most `last`, limited to about `bytes_max` bytes.
+    /// The result is empty if the WAL no longer contains `first`.
     pub(super) async fn copy(
         &mut self,
         first: Index,
@@ -39,8 +40,8 @@ impl WalReader {
             .recv()
             .await
             .ok_or("the member is shutting down")?;
-        assert_eq!(copied.first, first, "one question at a time");
-        // An entry that cannot be read is as lost to the backup as one that was purged.
+        assert_eq!(copied.first, first, "only one copy request is outstanding");
+        // Treat an unreadable entry like a purged one: the backup cannot obtain either.
         Ok(copied.entries.unwrap_or_else(|error| {
             warn!(entry = first.0, %error, "cannot read the WAL for the backup");
             Vec::new()

@@ -1,12 +1,14 @@
-//! The members of a new cluster find each other in another cluster, by a token that they share.
+//! etcd's v3 discovery protocol: the initial members register under a shared token in another etcd
+//! cluster, the discovery service.
 //!
 //! ```text
-//!   /_etcd/registry/<token>/_config/size          how many they are; written by the operator
-//!   /_etcd/registry/<token>/members/<member id>   name=peer URL[,name=peer URL]; each member writes its own
+//!   /_etcd/registry/<token>/_config/size          cluster size, written by the operator
+//!   /_etcd/registry/<token>/members/<member id>   name=peer URL[,...], written by each member
 //! ```
 //!
-//! The first of them by creation make the cluster; one that comes later is told that it is full. A member waits for the
-//! others for as long as that takes, and for the other cluster, too.
+//! The first `size` members, ordered by create revision, form the cluster. Later members fail with
+//! "cluster is full". A member waits indefinitely, both for its peers and for the discovery
+//! service.
 
 use std::time::Duration;
 
@@ -18,37 +20,38 @@ use tracing::{info, warn};
 use crate::config::{Discovery, parse_cluster};
 
 const REGISTRY: &str = "/_etcd/registry";
-/// A pause doubles so many times.
+/// Caps the exponential retry backoff at 2^8 seconds.
 const BACKOFF_EXPONENT_MAX: u32 = 8;
 
-/// Why there is no cluster for this member.
+/// An error from v3 discovery.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// No cluster is planned with this token.
+    /// The token has no size key.
     #[error("discovery: size key not found")]
     SizeNotFound,
-    /// The planned size is no size.
+    /// The size key does not hold a positive integer.
     #[error("discovery: size key is bad")]
     BadSize,
-    /// There are enough members without this one.
+    /// The expected number of members registered before this one.
     #[error("discovery: cluster is full")]
     Full,
-    /// Some member wrote no peer URL where one should be.
+    /// A member registered an invalid peer URL.
     #[error("discovery: invalid peer URL")]
     InvalidUrl,
-    /// An endpoint is none.
+    /// A discovery endpoint cannot be parsed.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
-    /// The other cluster does not let this member in.
+    /// Creating the discovery client or authenticating failed.
     #[error(transparent)]
     Refused(#[from] ClientError),
-    /// The files for TLS with the other cluster are of no use.
+    /// The TLS files for the discovery service cannot be loaded.
     #[cfg(not(madsim))]
     #[error(transparent)]
     Security(#[from] quorate_net::tls::TlsError),
 }
 
-/// Registers this member, waits until the cluster is complete, and gives its members as `--initial-cluster` would.
+/// Registers this member and waits until all initial members have registered. Returns them in
+/// `--initial-cluster` format.
 pub(super) async fn join(
     discovery: &Discovery,
     member: MemberId,
@@ -108,19 +111,19 @@ fn security(discovery: &Discovery) -> Result<Security, DiscoveryError> {
     Ok(Security::default())
 }
 
-/// What is written about one cluster.
+/// A client for the keys under one discovery token.
 struct Registry {
     client: Client,
     prefix: String,
-    /// The last part of the own key.
+    /// This member's ID in hex, which is the last segment of its key.
     member_id: String,
 }
 
-/// What was written there at one revision.
+/// The contents of the registry at one revision.
 #[derive(Debug, PartialEq, Eq)]
 struct RegistryState {
     size: usize,
-    /// The members' entries, oldest first.
+    /// The registered `name=peer URL` entries, oldest first.
     entries: Vec<String>,
     revision: i64,
 }
@@ -134,7 +137,7 @@ impl Registry {
         format!("{}{}", self.members_prefix(), self.member_id)
     }
 
-    /// Reads until there is an answer.
+    /// Reads the cluster size and the registered members, retrying until the service responds.
     async fn fetch_state(&self) -> Result<RegistryState, DiscoveryError> {
         let size_key = format!("{}/_config/size", self.prefix);
         let size = self.read(size_key, Vec::new()).await;
@@ -144,7 +147,7 @@ impl Registry {
         let size = parse_size(&size.value).ok_or(DiscoveryError::BadSize)?;
         let prefix = self.members_prefix();
         let mut end = prefix.clone().into_bytes();
-        *end.last_mut().expect("it ends with a slash") += 1;
+        *end.last_mut().expect("the prefix ends with a slash") += 1;
         let response = self.read(prefix, end).await;
         parse_registry(size, &response, &self.own_key())
     }
@@ -167,7 +170,7 @@ impl Registry {
             value: entry.to_owned().into(),
             ..pb::PutRequest::default()
         };
-        // Writing it twice does no harm: what counts is when it was created.
+        // Retrying is safe, because only the key's create revision determines the order.
         retry_with_backoff("register member itself", async || {
             self.client.put(request.clone()).await
         })
@@ -179,11 +182,12 @@ impl Registry {
         );
     }
 
-    /// Until something may have changed since before `revision`.
+    /// Blocks until a member key changes at or after `revision`. Also returns if the watch fails,
+    /// so the caller must read the registry again.
     async fn wait_for_change(&self, revision: i64) {
         let prefix = self.members_prefix();
         let mut end = prefix.clone().into_bytes();
-        *end.last_mut().expect("it ends with a slash") += 1;
+        *end.last_mut().expect("the prefix ends with a slash") += 1;
         let mut watches = self.client.watches();
         let request = pb::WatchCreateRequest {
             key: prefix.into(),
@@ -205,7 +209,7 @@ impl Registry {
     }
 }
 
-/// Repeats a request for as long as the other cluster has no answer.
+/// Retries a request with exponential backoff until it succeeds.
 async fn retry_with_backoff<T>(
     reason: &str,
     attempt: impl AsyncFn() -> Result<T, ClientError>,
@@ -232,7 +236,8 @@ fn parse_size(value: &[u8]) -> Option<usize> {
     (size > 0).then_some(size)
 }
 
-/// What a range of the members says, to the one with this key.
+/// Parses a range response over the member keys. Fails if the cluster is complete without
+/// `own_key`.
 fn parse_registry(
     size: usize,
     response: &pb::RangeResponse,
@@ -254,7 +259,8 @@ fn parse_registry(
     })
 }
 
-/// When a member has registered itself, under which key, and as what; what is no such thing is passed over.
+/// Returns a registration's create revision, key and value. Logs a warning and returns `None` if
+/// the value is malformed.
 fn parse_registration(
     registered: &quorate_proto::mvccpb::KeyValue,
 ) -> Option<(i64, &[u8], String)> {
@@ -299,7 +305,11 @@ mod tests {
         let response = registered(&[("a", "m1=u1", 5), ("b", " m2=u2\n", 3), ("c", "junk", 2)]);
         let entries = |size, own| parse_registry(size, &response, own).map(|state| state.entries);
         assert_eq!(entries(2, "a").unwrap(), ["m2=u2", "m1=u1"]);
-        assert_eq!(entries(3, "new").unwrap().len(), 2, "there is room");
+        assert_eq!(
+            entries(3, "new").unwrap().len(),
+            2,
+            "the cluster is not full"
+        );
         assert!(matches!(entries(2, "new"), Err(DiscoveryError::Full)));
         assert!(matches!(entries(1, "a"), Err(DiscoveryError::Full)));
         assert_eq!(parse_registry(1, &response, "b").unwrap().revision, 9);

@@ -1,6 +1,7 @@
-//! Joining a running cluster: the member was added before, and now asks the others which one of them it is.
+//! Joins a running cluster. The member must already have been added, and it fetches its member ID
+//! and the cluster ID from its peers.
 //!
-//! It begins with an empty log. Its leader knows that, and sends entries or a snapshot.
+//! The member starts with an empty WAL, and the leader sends it entries or a snapshot.
 
 use futures_util::future::join_all;
 use quorate_core::disk::Disk;
@@ -15,10 +16,11 @@ use tracing::{info, warn};
 use super::{BootstrapError, BootstrapState, lease_config};
 use crate::config::{Config, ETCD_VERSION, Url, resolve};
 
-/// The versions of clusters that this member can be part of: from this to its own.
+/// The oldest cluster version that this member can join. The newest is its own version.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 
-/// Makes the member that the running cluster says this one is.
+/// Fetches this member's IDs from the running cluster, checks version compatibility, and creates an
+/// empty WAL.
 pub(super) async fn join<D: Disk + Clone>(
     config: &Config,
     wire: &TransportConfig,
@@ -49,7 +51,7 @@ pub(super) async fn join<D: Disk + Clone>(
     Ok(BootstrapState::new(recovered, replica))
 }
 
-/// What the first of them says that answers.
+/// Returns the cluster ID and member list from the first endpoint that provides a non-empty list.
 async fn running_members(
     client: &PeerClient,
     endpoints: &[Endpoint],
@@ -64,7 +66,8 @@ async fn running_members(
     Err(BootstrapError::NobodyKnown)
 }
 
-/// Each listed member must be a running one, known by its peer URLs, and none may be left over.
+/// Returns this member's ID. The members in `--initial-cluster` must match the running members one
+/// to one, by peer URLs.
 fn find_local_id(
     listed: &[(&str, &[Url])],
     local: &str,
@@ -100,7 +103,7 @@ fn find_local_id(
     found.ok_or_else(|| mismatch("this member is not in the cluster's member list".to_owned()))
 }
 
-/// Whether these are the member's peer URLs, by text or by address.
+/// Whether `urls` equals the member's peer URLs, either literally or after DNS resolution.
 fn has_peer_urls(urls: &[Url], member: &pb::Member) -> bool {
     let theirs = member.peer_urls.iter().map(|url| Url::parse(url));
     let Ok(theirs) = theirs.collect::<Result<Vec<_>, _>>() else {
@@ -128,7 +131,8 @@ fn has_peer_urls(urls: &[Url], member: &pb::Member) -> bool {
     ours.is_some() && ours == resolved(&theirs)
 }
 
-/// At least one member must say what it runs, and every cluster version that is known must be one that we can be part of.
+/// Checks that at least one peer reports its version, and that every reported cluster version is
+/// supported.
 async fn check_versions(
     client: &PeerClient,
     running: &[pb::Member],

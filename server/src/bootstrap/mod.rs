@@ -1,18 +1,18 @@
-//! Where a member begins: from its own data, as one of the first members of a new cluster, or as a new member of a
-//! running one.
+//! Member bootstrap: restarts from existing data, creates a new cluster, or joins a running one.
 //!
 //! ```text
-//!   member/wal holds a log ──► restart: image + log; the flags about the cluster are ignored
-//!                          ──► --force-new-cluster: the log goes on with the removal of all others
-//!   neither log nor image  ──► found: ids from --initial-cluster and its token, a new log
-//!                          ──► --discovery-srv: DNS names them, as --initial-cluster would
-//!                          ──► --discovery-token: the founders find each other in another cluster
-//!   --initial-cluster-state=existing ──► join: ids from the running members, an empty log; the leader sends the rest
-//!   an image without a log ──► refused: only the log says which member this is
+//!   member/wal has data     ──► restart from checkpoint and WAL; cluster flags are ignored
+//!                           ──► --force-new-cluster: also append the removal of all others
+//!   no WAL, no checkpoint   ──► new cluster: IDs derive from --initial-cluster and its token
+//!                           ──► --discovery-srv: DNS provides the initial members
+//!                           ──► --discovery-token: another cluster provides them
+//!                           ──► --initial-cluster-state=existing: join; the running members
+//!                               provide the IDs, and the leader sends the data
+//!   checkpoint but no WAL   ──► error, because only the WAL identifies the member
 //! ```
 //!
-//! It never starts from nothing in silence: whatever cannot be read, or is not what it should be, is an error that
-//! names it, and nothing on the disk is changed by then.
+//! Bootstrap never silently falls back to an empty state. An unreadable or invalid file causes an
+//! error that names the file, before anything on disk is modified.
 
 mod discovery;
 mod join;
@@ -49,19 +49,20 @@ use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, StartupProgress};
 
-/// How long running members may take to list the members that they know; etcd's patience.
+/// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Enough top-level v2 keys to recognize their owner, without flooding the log.
+/// Maximum number of dropped top-level v2 keys to log: enough to identify the application, without
+/// flooding the log.
 const V2_KEYS_LOGGED: usize = 20;
 
-/// The start of a member's life in this process.
+/// The result of bootstrap: everything needed to start the node.
 pub(crate) struct BootstrapState<D: Disk> {
-    /// What the node begins with.
+    /// The node's initial state.
     pub(crate) recovered: Recovered,
-    /// Its log and images, ready for more.
+    /// The member's WAL and checkpoint files, ready for writing.
     pub(crate) replica: Replica<D>,
-    /// Where the ids of its requests begin.
+    /// The timestamp, in milliseconds, from which this process generates request IDs.
     pub(crate) request_ids_start_ms: u64,
 }
 
@@ -78,61 +79,64 @@ impl<D: Disk> BootstrapState<D> {
     }
 }
 
-/// Why a member cannot begin.
+/// An error that prevents a member from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// The flags do not make a cluster.
+    /// The cluster flags are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The log cannot be read or made.
+    /// The WAL cannot be read or created.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// Another file cannot be read.
+    /// A file other than the WAL cannot be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The log and the image do not make a member.
+    /// The member's state cannot be recovered from the WAL and the checkpoint.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// What is there cannot be opened.
+    /// The existing data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The cluster knows this member already, so it has lost its data.
+    /// The data directory is empty, but the cluster reports that this member has run before, so it
+    /// has lost its data.
     #[error("member {:x} has already been bootstrapped", .0.0)]
     AlreadyBootstrapped(MemberId),
-    /// The log was begun, but its first entries were never written, and the flags now name another member or cluster.
+    /// An interrupted bootstrap left a WAL without entries, and the flags specify a different
+    /// member or cluster than that WAL.
     #[error(
         "member/wal has no entries, but it was created for a different member or cluster than the \
          flags specify; delete the data directory and start again"
     )]
     BegunForAnother,
-    /// The other first members were not found.
+    /// The discovery service did not provide the initial members.
     #[error("failed to join discovery cluster ({0})")]
     Discovery(#[from] DiscoveryError),
-    /// DNS names no members, or not this one.
+    /// DNS SRV discovery found no members, or did not find this member.
     #[error("error setting up initial cluster: {0}")]
     Dns(String),
-    /// Two of the members that were found have one URL.
+    /// Two discovered members have the same peer URL.
     #[error("discovery cluster {0} has duplicate url")]
     DiscoveredTwice(String),
-    /// No member of the cluster that this one is to join answers with the list of members.
+    /// No member of the cluster to join returned a member list.
     #[error(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
     )]
     NobodyKnown,
-    /// The running cluster has other members than the flags say.
+    /// The members of the running cluster differ from `--initial-cluster`.
     #[error("error validating peerURLs {running}: {reason}")]
     OtherMembers {
         /// The peer URLs of the running members.
         running: String,
-        /// What does not fit.
+        /// A description of the mismatch.
         reason: String,
     },
-    /// The members of the running cluster cannot work with this one.
+    /// The running cluster's version is incompatible, or no member reported a version.
     #[error("incompatible with current running cluster")]
     Incompatible,
 }
 
-/// Opens what is there, or founds what is not.
+/// Recovers the member from its data directory. If the directory is empty, creates or joins a
+/// cluster.
 pub(crate) async fn open_or_create<D: SharedDisk>(
     config: &Config,
     wire: &TransportConfig,
@@ -163,7 +167,9 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
             let log = &existing.log;
             let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             #[cfg(not(madsim))]
-            let prefetched = prefetched.join().expect("a panic ends the process");
+            let prefetched = prefetched
+                .join()
+                .expect("a panic in the prefetch thread aborts the process");
             #[cfg(madsim)]
             let prefetched = None;
             restart(config, existing, prefetched, request_ids_start_ms)
@@ -171,7 +177,7 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
     }
 }
 
-/// Says what was found.
+/// Logs what was found in the data directory, including any WAL repair.
 fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
     if let Some(repair) = &existing.repair {
         warn!(
@@ -198,7 +204,7 @@ fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
     }
 }
 
-/// Goes on with a log that was begun, and holds nothing.
+/// Resumes an interrupted bootstrap or join, whose WAL exists but has no entries.
 async fn resume_bootstrap<D: Disk>(
     config: &Config,
     existing: ExistingData<D>,
@@ -249,7 +255,7 @@ fn restart<D: Disk>(
     })
 }
 
-/// Leaves all other members out of the cluster, durably.
+/// Removes all other members from the cluster, and syncs the change to the WAL.
 fn force_new_cluster<D: Disk>(
     config: &Config,
     recovered: &mut Recovered,
@@ -271,7 +277,7 @@ fn append_durably<D: Disk>(
     Ok(())
 }
 
-/// Logs how the data that etcd wrote differ from what this member runs with.
+/// Logs the membership corrections and dropped v2 keys that result from migrating etcd's data.
 pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
     for correction in &reconciliation.corrections {
         warn!(
@@ -303,7 +309,7 @@ async fn create_cluster<D: Disk + Clone>(
     Ok(BootstrapState::new(recovered, replica))
 }
 
-/// The first members, and which of them this is: the flags name them, or they find each other.
+/// Returns the initial members and this member's IDs, from the flags, DNS or the discovery service.
 async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
     #[cfg(not(madsim))]
     let from_dns = discover_by_srv(config).await?;
@@ -333,7 +339,8 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     Ok(discovered.initial_members()?)
 }
 
-/// Whether a running member says that this one has been running before: then it has voted, and must not begin anew.
+/// Whether a peer reports that this member has run before. Such a member may have voted, so it must
+/// not start with an empty WAL.
 async fn is_already_bootstrapped(
     wire: &TransportConfig,
     members: &[MemberRecord],
@@ -345,7 +352,8 @@ async fn is_already_bootstrapped(
         .flat_map(|member| &member.peer_urls)
         .filter_map(|url| Endpoint::parse(url).ok())
         .collect();
-    // Members that start together have bound their ports and do not answer yet: none of them is known then.
+    // Members that start simultaneously have bound their ports but do not respond yet, so a timeout
+    // counts as "not bootstrapped".
     let requests = endpoints
         .iter()
         .map(|endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint)));

@@ -1,4 +1,5 @@
-//! Reading the image while the log is opened, and checking its seal beside both: these are the most of a start.
+//! Prefetches the checkpoint at startup. Loading it, verifying its checksum and opening the WAL
+//! dominate startup time, so the three run in parallel.
 
 use std::thread::{self, JoinHandle};
 
@@ -7,7 +8,7 @@ use quorate_core::replica::{self, PreloadedCheckpoint};
 
 use crate::host::SharedDisk;
 
-/// Begins to read the image.
+/// Starts loading and verifying the checkpoint in the background.
 pub(super) fn spawn<D: SharedDisk>(
     mut disk: D,
     lease: lease::Config,

@@ -1,12 +1,13 @@
-//! The first members of a cluster find each other in DNS: each has an SRV record in a domain.
+//! DNS SRV discovery (`--discovery-srv`): each initial member has an SRV record in the domain.
 //!
 //! ```text
-//!   _etcd-server-ssl[-NAME]._tcp.DOMAIN   members that speak TLS
-//!   _etcd-server[-NAME]._tcp.DOMAIN       members that do not
+//!   _etcd-server-ssl[-NAME]._tcp.DOMAIN   members that use TLS
+//!   _etcd-server[-NAME]._tcp.DOMAIN       members that use plain HTTP
 //! ```
 //!
-//! A record says where a member is, not which one it is: the one at this member's own address is this member, the
-//! others get numbers for names. What is found stands in for `--initial-cluster` and is checked as that is.
+//! SRV records carry no member names. The record that matches an advertised peer address gets this
+//! member's name, and the others are numbered. The result replaces `--initial-cluster` and goes
+//! through the same validation.
 
 use std::net::SocketAddr;
 
@@ -16,7 +17,8 @@ use tracing::{info, warn};
 use super::BootstrapError;
 use crate::config::{Config, SrvDiscovery, Url, parse_cluster, texts};
 
-/// The configuration with the members that DNS names, if it is to be asked and has not been asked yet.
+/// Returns a copy of `config` with the initial cluster from DNS. Returns `None` if SRV discovery is
+/// disabled or has already run.
 pub(crate) async fn discover_by_srv(config: &Config) -> Result<Option<Config>, BootstrapError> {
     match &config.by_dns {
         Some(by_dns) if config.initial_cluster.is_empty() => {
@@ -27,7 +29,7 @@ pub(crate) async fn discover_by_srv(config: &Config) -> Result<Option<Config>, B
     }
 }
 
-/// A member that finds its cluster in DNS, as if its flags had named it.
+/// Queries the SRV records, and returns a copy of `config` with `initial_cluster` set from them.
 async fn resolve_initial_cluster(
     config: &Config,
     by_dns: &SrvDiscovery,
@@ -57,17 +59,18 @@ async fn resolve_initial_cluster(
     let mut resolved = config.clone();
     let info = &mut resolved.peer_security.info;
     if initial_cluster.contains("https://") && info.trusted_ca_file.is_empty() {
-        // Any name that the domain's owner has put there would do otherwise.
+        // Require peer certificates to be valid for the discovery domain. Otherwise a certificate
+        // for any host named in an SRV record would be accepted.
         info.server_name.clone_from(&by_dns.domain);
     }
     resolved.initial_cluster = initial_cluster;
     Ok(resolved)
 }
 
-/// What both services together have.
+/// The combined results of the TLS and plaintext SRV lookups.
 #[derive(Debug, Default)]
 struct SrvResults {
-    /// As `--initial-cluster` would have them.
+    /// The members found, as `name=URL` entries in `--initial-cluster` format.
     entries: Vec<String>,
     errors: Vec<String>,
 }
@@ -108,7 +111,7 @@ async fn find(config: &Config, by_dns: &SrvDiscovery, resolver: &SrvResolver) ->
     discover
 }
 
-/// One service, and the member that asks for it.
+/// An SRV lookup for one service name and URL scheme.
 struct SrvQuery<'a> {
     config: &'a Config,
     service: &'a str,
@@ -166,7 +169,7 @@ impl SrvQuery<'_> {
     }
 }
 
-/// The address that stands for a host: the first one, of IPv4 if there is any.
+/// Resolves `host` to its first IPv4 address, or to its first address if it has no IPv4 address.
 async fn first_address(host: &str, port: u16) -> Result<SocketAddr, String> {
     let addresses = tokio::net::lookup_host((host, port)).await;
     let addresses: Vec<_> = addresses
@@ -193,15 +196,16 @@ mod tests {
     use crate::config::{Outcome, parse};
     use crate::name_server::Zone;
 
-    /// A member `m1` with these flags, and what DNS says to it.
+    /// Runs SRV discovery for a member `m1` with `flags`, against a local DNS server that serves
+    /// `zone`.
     async fn discover(zone: Zone, flags: &str) -> Result<Config, String> {
         let line = format!("--name m1 --discovery-srv cluster.test {flags}");
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         let Outcome::Run(config) = parse(&arguments, &[]) else {
-            panic!("{line}: no member");
+            panic!("{line}: the flags were rejected");
         };
         let resolver = SrvResolver::at(zone.serve("127.0.0.1:0"));
-        let by_dns = config.by_dns.clone().expect("it was asked for");
+        let by_dns = config.by_dns.clone().unwrap();
         let resolved = resolve_initial_cluster(&config, &by_dns, &resolver).await;
         resolved.map_err(|error| error.to_string())
     }

@@ -1,4 +1,4 @@
-//! The backups that a member is to make by itself.
+//! Configuration of the built-in continuous backup.
 
 use std::time::Duration;
 
@@ -8,24 +8,24 @@ use super::ConfigError;
 use super::member::positive;
 use super::settings::Settings;
 
-/// A shorter interval of full images would copy all data again and again.
+/// Minimum interval between full snapshots, because each snapshot copies all data.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
-/// Where backups go, and what is kept of them.
+/// The backup target, snapshot schedule and retention.
 #[derive(Clone, Debug)]
 pub struct Backups {
-    /// `--backup-dir`.
+    /// The backup target, parsed from `--backup-dir`.
     pub place: BackupTarget,
-    /// The same as it was written, for people.
+    /// The value of `--backup-dir` as given, for display.
     pub address: String,
-    /// `--backup-image-interval`.
+    /// The interval between full snapshots (`--backup-image-interval`).
     pub image_interval: Duration,
-    /// `--backup-retention`; none is for ever.
+    /// The retention period (`--backup-retention`). `None` keeps backups forever.
     pub kept: Option<Duration>,
 }
 
 impl Backups {
-    /// What the flags ask for.
+    /// Parses the backup flags. Returns `None` if `--backup-dir` is not set.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ConfigError> {
         let address = settings.text("backup-dir");
         if address.is_empty() {
@@ -75,7 +75,7 @@ mod tests {
     fn backups_require_the_flag_or_a_quorate_variable() {
         assert!(parse_backups("", &[]).is_none());
         let backups = parse_backups("--backup-dir=/backups --backup-retention=0", &[]);
-        let backups = backups.expect("they are wanted");
+        let backups = backups.unwrap();
         assert_eq!(backups.kept, None);
         assert_eq!(backups.image_interval, Duration::from_secs(24 * 3600));
         assert!(parse_backups("", &[("QUORATE_BACKUP_DIR", "/backups")]).is_some());
@@ -102,7 +102,7 @@ mod tests {
             ),
         ] {
             let Outcome::Refused(refusal) = parsed(line, &[]) else {
-                panic!("{line} is taken");
+                panic!("{line} was accepted");
             };
             assert_eq!(refusal.error.0, problem);
         }

@@ -1,4 +1,5 @@
-//! What a member says about its cluster before there is any data: its members, itself among them.
+//! Derives and validates the initial cluster membership from the flags, for a member that has no
+//! data yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -10,12 +11,14 @@ use quorate_core::wal::Metadata;
 use super::url::{parse_cluster, sort, texts};
 use super::{Config, ConfigError, Notice, Scheme, Url};
 
-/// The defaults that give way to the machine's own address, and to the name.
+/// The default flag values that `advertise_default_host` replaces, using the host's address and the
+/// member's name.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 const CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
 
-/// This machine's address on the way to the world, if there is such a way; nothing is sent.
+/// Returns the host's source address for the default route, if there is one. Connecting a UDP
+/// socket sends no packets.
 pub fn default_host() -> Option<String> {
     [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
         .iter()
@@ -27,8 +30,8 @@ pub fn default_host() -> Option<String> {
 }
 
 impl Config {
-    /// Where connections to peers come from, with the gate `SetMemberLocalAddr`: the first address at which others are
-    /// told to reach this member, and can.
+    /// Returns the source address for outgoing peer connections if the `SetMemberLocalAddr` gate is
+    /// enabled: the first advertised peer IP that is neither loopback nor unspecified.
     pub fn member_local_address(&self) -> Option<IpAddr> {
         let urls = self.initial_advertise_peer_urls.iter();
         let mut addresses = urls.filter_map(Url::ip);
@@ -38,8 +41,9 @@ impl Config {
             .filter(|_| self.gates.enabled("SetMemberLocalAddr"))
     }
 
-    /// A member that listens everywhere and advertises only the default is advertised at this machine's address; one
-    /// that has a name but no cluster is a cluster of its own.
+    /// Replaces the default advertise URLs with the host's address if the member listens on
+    /// `0.0.0.0`. If `--name` is set but `--initial-cluster` has its default value, the member
+    /// becomes a single-member cluster.
     pub(super) fn advertise_default_host(&mut self, default_host: impl FnOnce() -> Option<String>) {
         let wildcard_port = |listen: &[Url]| {
             listen
@@ -72,7 +76,7 @@ impl Config {
         }
     }
 
-    /// This member as `--initial-cluster` names it.
+    /// Formats this member's name and peer URLs as in `--initial-cluster`.
     pub(crate) fn initial_cluster_entry(&self) -> String {
         let name = if self.name.is_empty() {
             "default"
@@ -86,23 +90,24 @@ impl Config {
         entries.collect::<Vec<_>>().join(",")
     }
 
-    /// The members of the initial cluster by name, each with its sorted URLs; only for a member without data.
+    /// Returns the sorted peer URLs of each initial member, by name. They apply only to a member
+    /// without data.
     ///
     /// # Errors
-    /// With etcd's message when `--initial-cluster` cannot be read.
+    /// Returns etcd's error message if `--initial-cluster` cannot be parsed.
     pub fn initial_peer_urls(&self) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
         parse_cluster(&self.initial_cluster)
             .map_err(|reason| ConfigError(format!("error setting up initial cluster: {reason}")))
     }
 
-    /// The first members of the cluster that the flags name, and which of them this is; checked as
-    /// [`Config::check_bootstrap`] checks them. Looks hosts up, which may block.
+    /// Returns the initial members and this member's IDs, after validating the flags with
+    /// [`Config::check_bootstrap`]. May block on DNS lookups.
     ///
     /// # Errors
-    /// With etcd's message.
+    /// Returns etcd's error message if the validation fails.
     ///
     /// # Panics
-    /// Never: the check has found this member.
+    /// Never panics, because the validation ensures that this member is listed.
     pub fn initial_members(&self) -> Result<(Vec<MemberRecord>, Metadata), ConfigError> {
         let cluster = self.check_bootstrap(resolve)?;
         let members: Vec<_> = cluster
@@ -121,18 +126,21 @@ impl Config {
         let ids: Vec<_> = members.iter().map(|member| member.id).collect();
         let local = members.iter().find(|member| member.name == self.name);
         let metadata = Metadata {
-            member: local.expect("the check found this member").id,
+            member: local
+                .expect("`check_bootstrap` ensures that this member is listed")
+                .id,
             cluster: cluster_id(&ids),
         };
         Ok((members, metadata))
     }
 
-    /// Checks that this member may start a new cluster: call it when there is no data and the cluster is new.
+    /// Validates the flags of a member that has no data and is starting a new cluster.
     ///
-    /// `resolve` looks a host up; [`resolve`] asks the system and may block.
+    /// The `resolve` callback looks up a URL's addresses. The [`resolve`] function does so with the
+    /// system resolver, and may block.
     ///
     /// # Errors
-    /// With etcd's message.
+    /// Returns etcd's error message if the flags are invalid.
     pub fn check_bootstrap(
         &self,
         resolve: impl Fn(&Url) -> Result<Vec<SocketAddr>, String>,
@@ -144,10 +152,10 @@ impl Config {
         Ok(cluster)
     }
 
-    /// Checks that this member may join: call it when there is no data and the cluster exists.
+    /// Validates the flags of a member that has no data and is joining an existing cluster.
     ///
     /// # Errors
-    /// With etcd's message.
+    /// Returns etcd's error message if the flags are invalid.
     pub fn check_join(&self) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
         let cluster = self.initial_peer_urls()?;
         self.local_peer_urls(&cluster)?;
@@ -167,7 +175,8 @@ impl Config {
         })
     }
 
-    /// The cluster must reach this member where it says it is, by text or at least by address.
+    /// Checks that the advertised peer URLs match this member's URLs in `--initial-cluster`, either
+    /// literally or after DNS resolution.
     fn check_advertised_as_listed(
         &self,
         listed: &[Url],
@@ -206,10 +215,10 @@ impl Config {
     }
 }
 
-/// Asks the system for the addresses of a URL; may block.
+/// Resolves a URL's host with the system resolver. May block.
 ///
 /// # Errors
-/// With the system's words.
+/// Returns the resolver's error message.
 pub fn resolve(url: &Url) -> Result<Vec<SocketAddr>, String> {
     let addresses = (url.host.as_str(), url.port)
         .to_socket_addrs()
@@ -217,7 +226,8 @@ pub fn resolve(url: &Url) -> Result<Vec<SocketAddr>, String> {
     Ok(addresses.collect())
 }
 
-/// Whether two sorted lists of URLs lead to the same places; a reason if not.
+/// Checks that two sorted URL lists are equal or resolve to matching addresses. The error describes
+/// the mismatch.
 fn check_equivalent_urls(
     left: &[Url],
     right: &[Url],

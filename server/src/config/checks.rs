@@ -1,4 +1,5 @@
-//! Which settings fit together: etcd's checks in etcd's order and words, then what this version cannot do yet.
+//! Validates the settings. etcd's checks run first, in etcd's order and with its messages, followed
+//! by the checks for features that Quorate does not support.
 
 use std::time::Duration;
 
@@ -11,23 +12,23 @@ use super::settings::Settings;
 use super::url::Url;
 use crate::retention::Retention;
 
-/// Where settings come from, since etcd treats the two a little differently.
+/// The source of the settings. etcd validates the two sources slightly differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Flags and variables.
+    /// Command-line flags and environment variables.
     CommandLine,
-    /// A file, which replaces all of them.
+    /// A configuration file, which replaces all flags and environment variables.
     File,
 }
 
-/// Elections may not take longer.
+/// Maximum value of `--election-timeout`.
 const ELECTION_MS_MAX: u64 = 50_000;
-/// Larger requests are asked for at one's own risk.
+/// A larger `--max-request-bytes` is accepted with a warning.
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
-/// Larger quotas are asked for at one's own risk.
+/// A larger `--quota-backend-bytes` is accepted with a warning.
 const QUOTA_BYTES_RECOMMENDED: i64 = 8 << 30;
 
-/// Checks everything but the log's settings; gives what is worth a log line.
+/// Validates all settings except those for logging, and returns the notices to log.
 pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, ConfigError> {
     let mut notices = Vec::new();
     if settings.text("discovery-fallback") == "proxy" {
@@ -47,7 +48,7 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
         return Err(format!("--compact-hash-check-time must be >0 (set to {given})").into());
     }
     for flag in [
-        "corrupt-check-time", // etcd takes it, and panics when its ticker is made.
+        "corrupt-check-time", // etcd accepts a negative value, then panics in its ticker.
         "promote-learners-after",
         "replace-members-after",
         "leave-slow-disk-after",
@@ -94,7 +95,7 @@ fn check_urls(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Conf
     Ok(())
 }
 
-/// One binds addresses, not names.
+/// Checks that each TCP listen URL has an IP address or `localhost` as its host.
 fn check_bindable(urls: &[Url]) -> Result<(), ConfigError> {
     match urls
         .iter()
@@ -118,7 +119,7 @@ fn check_reachable(urls: &[Url]) -> Result<(), String> {
 fn check_cluster(settings: &Settings) -> Result<(), ConfigError> {
     let endpoints = settings.list("discovery-endpoints");
     let by_dns = !settings.text("discovery-srv").is_empty();
-    // The default of --initial-cluster gives way to the other two.
+    // `--initial-cluster` conflicts with discovery only if it is set explicitly.
     let given = settings.is_set("initial-cluster") && !settings.text("initial-cluster").is_empty();
     if [given, by_dns, !endpoints.is_empty()]
         .into_iter()
@@ -195,7 +196,8 @@ fn check_compaction(settings: &Settings) -> Result<(), ConfigError> {
     retention(settings).map(drop)
 }
 
-/// What is to be kept of the history. A number counts hours or revisions, as the mode says; a duration is one.
+/// Parses the auto-compaction flags. A plain number means hours or revisions, depending on the
+/// mode. Any other value is parsed as a Go duration.
 pub(super) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
     let text = settings.text("auto-compaction-retention");
     let by_revisions = match settings.text("auto-compaction-mode").as_str() {
@@ -214,7 +216,7 @@ pub(super) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
         })?,
     };
     let Ok(amount) = u64::try_from(nanos) else {
-        // etcd takes it, and panics when it starts.
+        // etcd accepts a negative retention, then panics at startup.
         let message = format!("--auto-compaction-retention must be >=0 (set to {text})");
         return Err(message.into());
     };
@@ -278,7 +280,7 @@ fn check_tls(settings: &Settings) -> Result<(), ConfigError> {
     check_listeners(settings)
 }
 
-/// etcd finds these when it opens its listeners.
+/// Checks for the errors that etcd reports only when it opens its listeners.
 fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
     let client_urls = settings.urls("listen-client-urls");
     let http_urls = settings.urls("listen-client-http-urls");
@@ -320,10 +322,10 @@ fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Asks for a defragmentation at the start.
+/// The flag that makes etcd defragment its database at startup.
 const DEFRAG_THRESHOLD_FLAG: &str = "bootstrap-defrag-threshold-megabytes";
 
-/// What etcd says of flags whose end is near, in its words.
+/// Deprecated flags, with etcd's warning for each.
 const DEPRECATED: [(&str, &str); 2] = [
     (
         "max-snapshots",
@@ -336,7 +338,8 @@ const DEPRECATED: [(&str, &str); 2] = [
     ),
 ];
 
-/// Nothing that was asked for may be left out silently.
+/// Rejects unsupported flags and gates, and warns about flags that have no effect, so that no
+/// setting is silently ignored.
 fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     for flag in settings.set_flags() {
         if let Some((_, message)) = DEPRECATED.iter().find(|(name, _)| *name == flag.name) {
@@ -346,7 +349,7 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
             Support::NotYet if settings.is_changed(flag) => {
                 return Err(format!("--{} is not supported yet", flag.name).into());
             }
-            // In etcd's words, since tools look for them.
+            // Use etcd's log message, because tools search for it.
             Support::NoEffect(reason) if flag.name == DEFRAG_THRESHOLD_FLAG => {
                 notices.push(Notice::info(
                     "Skipping defragmentation",
@@ -377,10 +380,11 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
     Ok(())
 }
 
-/// etcd keeps so many file descriptors for itself and does not start with fewer.
+/// The number of file descriptors that etcd reserves for internal use. It requires a higher limit
+/// to start.
 const FILE_DESCRIPTORS_RESERVED: u64 = 150;
 
-/// Whether the system lets this process open enough files; nothing is known about some systems.
+/// Checks that the open file limit is high enough. `limit` is `None` if the limit is unknown.
 pub(super) fn check_file_descriptors(limit: Option<u64>) -> Result<(), ConfigError> {
     match limit {
         Some(limit) if limit <= FILE_DESCRIPTORS_RESERVED => Err(format!(

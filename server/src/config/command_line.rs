@@ -1,24 +1,26 @@
-//! The command line, in Go's syntax.
+//! Parses the command line with the syntax of Go's `flag` package.
 //!
-//! One dash or two, a switch takes a value only with `=`, any other flag takes the next argument whatever it looks like,
-//! and the first free argument ends the flags.
+//! A flag starts with one or two dashes. A boolean flag takes a value only after `=`. Any other
+//! flag consumes the next argument, even if that starts with a dash. Parsing stops at the first
+//! positional argument.
 
 use super::flags::{Kind, find};
 use super::legacy::{LegacyFlag, find_legacy};
 use super::settings::Settings;
 
-/// What the command line says.
+/// The result of parsing the command line.
 #[derive(Debug)]
 pub(super) enum CommandLine {
-    /// These flags.
+    /// The command line contained only flags.
     Flags(Settings),
-    /// `-h`, `--help`.
+    /// `-h` or `--help` was given.
     Help,
-    /// A free argument.
+    /// The first positional argument.
     Positional(String),
 }
 
-/// Reads the arguments after the program's name; an error goes out together with the usage.
+/// Parses the arguments that follow the binary's name. The caller prints an error together with the
+/// usage text.
 pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
     let mut settings = Settings::default();
     let mut rest = arguments.iter();
@@ -72,7 +74,8 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
     Ok(CommandLine::Flags(settings))
 }
 
-/// Sets a flag of older versions; none if it asks for what is gone.
+/// Sets a legacy flag from an older etcd version. Returns `None` if the value requests a feature
+/// that has been removed.
 fn set_legacy(
     legacy: &'static LegacyFlag,
     given: Option<&str>,
@@ -94,7 +97,8 @@ fn set_legacy(
     Ok(Some(()))
 }
 
-/// etcd takes a list for one flag whose values are named, and then names the one that it does not know once more.
+/// Formats Go's error for an invalid flag value. For `--v2-deprecation`, etcd repeats the rejected
+/// value at the end.
 fn invalid_value_message(name: &str, value: &str, reason: &str) -> String {
     let text = format!("invalid value {value:?} for flag -{name}: {reason}");
     if name == "v2-deprecation" {

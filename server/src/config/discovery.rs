@@ -1,4 +1,4 @@
-//! Where a member finds the members of a new cluster, if `--initial-cluster` does not say it.
+//! Configuration of v3 discovery and DNS SRV discovery, the alternatives to `--initial-cluster`.
 
 use std::time::Duration;
 
@@ -9,30 +9,32 @@ use super::Config;
 use super::member::positive;
 use super::settings::Settings;
 
-/// Another cluster, in which the members of this one find each other.
+/// Settings for v3 discovery, in which the initial members register with another etcd cluster (the
+/// discovery service).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
-    /// Which cluster this is going to be.
+    /// The token that identifies the new cluster.
     pub token: String,
-    /// Where the other cluster is.
+    /// The client URLs of the discovery service.
     pub endpoints: Vec<String>,
-    /// For making one connection.
+    /// The timeout for establishing a connection.
     pub dial_timeout: Duration,
-    /// For one request.
+    /// The timeout for each request.
     pub request_timeout: Duration,
-    /// How often a connection is tested, and how long an answer may take.
+    /// The keepalive interval and keepalive timeout, if both are set.
     pub keep_alive: Option<(Duration, Duration)>,
-    /// The user that asks; empty for none.
+    /// The user name for authentication, or empty to skip authentication.
     pub user: String,
-    /// That user's password.
+    /// The password for `user`.
     pub password: String,
-    /// TLS with the other cluster; without it an endpoint's scheme alone says whether there is any.
+    /// TLS settings for the discovery service. If `None`, each endpoint's scheme determines whether
+    /// TLS is used.
     #[cfg(not(madsim))]
     pub security: Option<TlsInfo>,
 }
 
 impl Discovery {
-    /// What the flags ask for; they were checked.
+    /// Reads the already validated discovery flags. Returns `None` if no endpoints are set.
     pub(super) fn new(settings: &Settings) -> Option<Self> {
         let endpoints = settings.list("discovery-endpoints");
         if endpoints.is_empty() {
@@ -54,7 +56,9 @@ impl Discovery {
     }
 }
 
-/// Files speak for TLS whatever `--discovery-insecure-transport` says, and so does not caring whose certificate it is.
+/// Returns the TLS settings for the discovery client. Setting a TLS file or
+/// `--discovery-insecure-skip-tls-verify` enables TLS regardless of
+/// `--discovery-insecure-transport`.
 #[cfg(not(madsim))]
 fn security(settings: &Settings) -> Option<TlsInfo> {
     let info = TlsInfo {
@@ -68,12 +72,13 @@ fn security(settings: &Settings) -> Option<TlsInfo> {
     use_tls.then_some(info)
 }
 
-/// A domain whose DNS lists the first members.
+/// Settings for discovering the initial members from DNS SRV records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SrvDiscovery {
-    /// The domain.
+    /// The domain to query (`--discovery-srv`).
     pub domain: String,
-    /// What tells this cluster from others of the domain; may be empty.
+    /// The service name suffix that distinguishes clusters in one domain (`--discovery-srv-name`).
+    /// May be empty.
     pub service_name: String,
 }
 
@@ -88,8 +93,8 @@ impl SrvDiscovery {
 }
 
 impl Config {
-    /// Until the others are found, a member that discovers its cluster knows itself alone, or no member; a token of the
-    /// discovery names the cluster.
+    /// Resets `initial_cluster` until discovery has run: to this member alone for v3 discovery, or
+    /// to empty for SRV discovery. The v3 discovery token also becomes the cluster token.
     pub(super) fn prepare_discovery(&mut self) {
         if let Some(discovery) = &self.discovery {
             self.initial_cluster_token.clone_from(&discovery.token);

@@ -1,4 +1,5 @@
-//! Keeps the tables of `docs/reference/compatibility.md` equal to the tables of the code.
+//! Tests that the documentation matches the flag table: `docs/reference/compatibility.md`, the
+//! systemd example and the help text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,7 +8,8 @@ use std::path::Path;
 use super::flags::{FLAGS, Section, Support};
 use super::gates::GATES;
 
-/// Why `support` is not what etcd does. What etcd ignores, too, is no difference.
+/// Returns how `support` differs from etcd's behavior, or `None` if it does not. Obsolete flags do
+/// not differ, because etcd ignores them too.
 fn difference(support: Support) -> Option<&'static str> {
     match support {
         Support::Works | Support::Obsolete => None,
@@ -16,10 +18,11 @@ fn difference(support: Support) -> Option<&'static str> {
     }
 }
 
-/// The manual's line width.
+/// The maximum line width of the documentation.
 const ROW_WIDTH_MAX: usize = 120;
 
-/// Groups the names by reason. A group that does not fit on one line continues in another row.
+/// Renders a Markdown table that groups names by reason. A group that does not fit on one line
+/// continues in another row.
 fn table(title: &str, differences: impl Iterator<Item = (String, Support)>) -> String {
     let mut rows: Vec<(&str, Vec<String>)> = Vec::new();
     for (name, support) in differences {
@@ -60,7 +63,7 @@ fn gates_table() -> String {
     )
 }
 
-/// The page with `table` between the markers of `name`.
+/// Returns `page` with `table` between the `<!-- name -->` and `<!-- end -->` markers.
 fn with_table(page: &str, name: &str, table: &str) -> String {
     let start = format!("<!-- {name} -->\n");
     let (before, rest) = page
@@ -72,7 +75,7 @@ fn with_table(page: &str, name: &str, table: &str) -> String {
     format!("{before}{start}{table}<!-- end -->{after}")
 }
 
-/// Set the variable `REWRITE` to write the tables anew, and read the difference.
+/// Set the `REWRITE` environment variable to regenerate the tables, then review the diff.
 #[test]
 fn compatibility_tables_match_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
@@ -102,12 +105,12 @@ fn example_config_is_valid_and_matches_the_systemd_unit() {
     let example = systemd_example_path("quorate.yml");
     let argument = format!("--config-file={}", example.display());
     let super::Outcome::Run(config) = super::parse(&[argument], &[]) else {
-        panic!("the example is refused");
+        panic!("the example configuration was rejected");
     };
     let notices: Vec<_> = config
         .notices
         .iter()
-        .skip(1) // That there is a file.
+        .skip(1) // The first notice only reports that a file was loaded.
         .map(|notice| &notice.message)
         .collect();
     assert_eq!(
@@ -128,13 +131,13 @@ fn example_config_is_valid_and_matches_the_systemd_unit() {
     assert!(config.data_dir.starts_with("/var/lib/quorate"));
 }
 
-/// What etcd's help names and its parser refuses.
+/// Flags that etcd's help lists but its parser rejects.
 const ONLY_IN_ETCD_HELP: [&str; 2] = ["discovery", "discovery-proxy"];
 
-/// What our help lists among the flags, and etcd's names above them.
+/// Flags that Quorate's help lists in a group, but etcd's help mentions only in the usage lines.
 const ONLY_IN_ETCD_USAGE: [&str; 2] = ["config-file", "version"];
 
-/// Defaults that etcd's help writes otherwise than they are: what it says, and what holds.
+/// Defaults that etcd's help misstates, as (flag, stated default, actual default).
 const MISSTATED_DEFAULTS: [(&str, &str, &str); 6] = [
     ("backend-bbolt-freelist-type", "map", ""),
     ("backend-batch-interval", "", "0s"),
@@ -144,10 +147,10 @@ const MISSTATED_DEFAULTS: [(&str, &str, &str); 6] = [
     ("watch-progress-notify-interval", "10m", "0s"),
 ];
 
-/// Flags that etcd's help has in another group than their meaning.
+/// Flags that etcd's help lists in an unrelated group, as (flag, etcd's group).
 const REGROUPED_FLAGS: [(&str, &str); 1] = [("peer-skip-client-san-verification", "Features")];
 
-/// Name, group and, if the help says it, default of every flag.
+/// Parses a help text into a map from flag name to group and default value.
 fn parse_help(help: &str) -> BTreeMap<String, (String, Option<String>)> {
     let (mut group, mut flags) = (String::new(), BTreeMap::new());
     for line in help.lines() {
@@ -193,7 +196,7 @@ fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
     }
     let names = |flags: &BTreeMap<_, _>| flags.keys().cloned().collect::<BTreeSet<String>>();
     let missing: Vec<_> = names(&theirs).difference(&names(&ours)).cloned().collect();
-    assert_eq!(missing, [""; 0], "etcd has them");
+    assert_eq!(missing, [""; 0], "etcd flags are missing from the help");
     let is_quorate_only = |name: &str| {
         super::flags::find(name)
             .is_some_and(|it| matches!(it.section, Section::Backup | Section::Policies))
@@ -201,7 +204,10 @@ fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
     let (our_names, etcd_names) = (names(&ours), names(&theirs));
     let added = our_names.difference(&etcd_names).cloned();
     let added: Vec<_> = added.filter(|name| !is_quorate_only(name)).collect();
-    assert_eq!(added, ONLY_IN_ETCD_USAGE, "etcd has them not");
+    assert_eq!(
+        added, ONLY_IN_ETCD_USAGE,
+        "the help lists flags that etcd does not have"
+    );
     for (name, (group, default)) in &theirs {
         let (our_group, our_default) = &ours[name];
         let differs = REGROUPED_FLAGS

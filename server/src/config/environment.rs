@@ -1,15 +1,17 @@
-//! The environment, by etcd's rules: a variable for each flag, under two prefixes, and never in a flag's way.
+//! Reads flags from environment variables by etcd's rules. Each flag has an `ETCD_` and a
+//! `QUORATE_` variable, and setting both a flag and its variable is an error.
 
 use super::flags::{FLAGS, Flag, Section, find};
 use super::legacy::find_variable;
 use super::notice::Notice;
 use super::settings::Settings;
 
-/// The prefixes of environment variables: etcd's and our own mean the same.
+/// The two equivalent prefixes of environment variables.
 pub(super) const PREFIXES: [&str; 2] = ["ETCD_", "QUORATE_"];
 
-/// Whether the variable is one of the flag's. What etcd does not have must not begin because of a variable that is there
-/// for something else: it takes our prefix alone.
+/// Whether the environment variable `name` sets `flag`. Quorate-only flags accept only the
+/// `QUORATE_` prefix, so that an `ETCD_` variable meant for a script cannot enable them by
+/// accident.
 fn is_variable_for(name: &str, flag: &Flag) -> bool {
     let prefixes = match flag.section {
         Section::Backup | Section::Policies => &PREFIXES[1..],
@@ -20,17 +22,18 @@ fn is_variable_for(name: &str, flag: &Flag) -> bool {
         .any(|prefix| name.strip_prefix(prefix) == Some(variable_name(flag.name).as_str()))
 }
 
-/// The variable of a flag, without its prefix.
+/// Returns a flag's environment variable name, without the prefix.
 pub(super) fn variable_name(flag_name: &str) -> String {
     flag_name.to_ascii_uppercase().replace('-', "_")
 }
 
-/// The value of a flag in the environment, if any of its variables holds one, and the name of the variable.
+/// Returns the name and value of the non-empty variable that sets a flag, if any. Fails if the two
+/// prefixes give different values.
 pub(super) fn value_of<'a>(
     environment: &'a [(String, String)],
     flag_name: &str,
 ) -> Result<Option<(&'a str, &'a str)>, String> {
-    let flag = find(flag_name).expect("flags are named by the table");
+    let flag = find(flag_name).expect("the flag is in the flag table");
     let mut found = environment
         .iter()
         .filter(|(name, value)| !value.is_empty() && is_variable_for(name, flag))
@@ -51,16 +54,16 @@ pub(super) fn value_of<'a>(
     }
 }
 
-/// Why the environment was refused.
+/// An error in the environment variables.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum EnvironmentError {
-    /// A variable and a flag say the same thing: etcd ends at once.
+    /// The named variable is also set as a command-line flag, which is fatal in etcd.
     Shadowed(String),
-    /// An ordinary error.
+    /// A value is invalid, or differs between the two prefixes.
     Value(String),
 }
 
-/// Adds what the environment says to `settings`, which hold the command line.
+/// Merges the environment variables into `settings`, which already contains the command-line flags.
 pub(super) fn apply(
     settings: &mut Settings,
     environment: &[(String, String)],
@@ -93,7 +96,7 @@ pub(super) fn apply(
             continue;
         };
         let flag = FLAGS.iter().find(|flag| is_variable_for(name, flag));
-        // etcd sees even an empty variable in the way of a flag.
+        // As in etcd, even an empty variable conflicts with its flag.
         if flag.is_some_and(|flag| from_flags.is_set(flag.name)) {
             return Err(EnvironmentError::Shadowed(name.clone()));
         }
@@ -101,7 +104,7 @@ pub(super) fn apply(
             && let Some(Ok(parsed)) = legacy.parse(value)
             && !value.is_empty()
         {
-            // A flag says it better, under whatever name.
+            // A command-line flag takes precedence over the legacy variable.
             if !from_flags.is_legacy_set(legacy) {
                 settings.set_legacy(legacy, parsed);
             }
@@ -118,7 +121,8 @@ pub(super) fn apply(
     result
 }
 
-/// A value as the log may show it: images keep passwords for their scripts in variables that reach the server too.
+/// Redacts passwords for logging. Container images pass passwords to their scripts in variables
+/// that the server also sees.
 fn redact<'a>(name: &str, value: &'a str) -> &'a str {
     if name.contains("PASSWORD") && !value.is_empty() {
         return "***";

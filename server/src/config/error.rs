@@ -1,6 +1,6 @@
-//! Why there is no configuration.
+//! The configuration error type.
 
-/// What is wrong with a configuration, in etcd's words where etcd refuses it too.
+/// An invalid configuration. The message matches etcd's wherever etcd rejects the same input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);

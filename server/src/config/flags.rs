@@ -1,9 +1,9 @@
-//! The table of etcd's flags: name, form, default, and what Quorate does with it.
+//! The flag table: each flag's name, type, default and level of support.
 //!
-//! Everything else is derived from it: the parser, the environment variables, the help text, the keys of the
-//! configuration file and the table in `docs/reference/compatibility.md`. It never reads anything.
+//! The parser, the environment variables, the help text, the configuration file keys and the table
+//! in `docs/reference/compatibility.md` are all derived from this table.
 
-/// Which part of the help text shows the flag.
+/// The section of the help text that lists a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Section {
     Member,
@@ -14,65 +14,66 @@ pub(crate) enum Section {
     Logging,
     Tracing,
     Features,
-    /// What etcd does not have.
+    /// Quorate-only flags for continuous backup.
     Backup,
-    /// What a leader does by itself, which etcd has not.
+    /// Quorate-only flags for automatic cluster management by the leader.
     Policies,
     Unsafe,
     Meta,
-    /// etcd's old flags, which it takes and ignores: the help text does not name them.
+    /// Flags that etcd accepts and ignores. The help text omits them.
     Obsolete,
 }
 
-/// What a value looks like.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Text,
     Bool,
-    /// A whole number from 0 to this.
+    /// An integer from 0 to the given maximum.
     Unsigned(u64),
     Signed,
     Duration,
-    /// Comma-separated URLs, kept sorted and unique.
+    /// Comma-separated URLs, sorted and deduplicated.
     Urls,
-    /// Comma-separated texts, kept sorted and unique.
+    /// Comma-separated strings, sorted and deduplicated.
     Set,
-    /// Comma-separated texts in order.
+    /// Comma-separated strings, in the given order.
     List,
-    /// One of these.
+    /// One of the listed strings.
     Choice(&'static [&'static str]),
     Gates,
-    /// Anything, even nothing.
+    /// Any value or no value. The value is discarded.
     Obsolete,
 }
 
-/// What Quorate does with a flag.
+/// Quorate's level of support for a flag or feature gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// What etcd does.
+    /// Behaves as in etcd.
     Works,
-    /// Accepted at any value, since there is nothing that it could change; the reason. A changed value is logged.
+    /// Accepted, but has no effect for the given reason. Setting a flag to a non-default value logs
+    /// a warning.
     NoEffect(&'static str),
-    /// Any value but the default is refused, since what it asks for is not there yet.
+    /// Not implemented. Any value other than the default is rejected.
     NotYet,
-    /// etcd itself takes and ignores it.
+    /// Accepted and ignored, as in etcd.
     Obsolete,
 }
 
-/// One flag.
+/// An entry in the flag table.
 #[derive(Debug)]
 pub(crate) struct Flag {
-    /// Without dashes.
+    /// The flag's name, without leading dashes.
     pub(crate) name: &'static str,
     pub(crate) section: Section,
     pub(crate) kind: Kind,
-    /// As one would write it; empty lists and texts are empty.
+    /// The default value in command-line syntax. An empty string also denotes an empty list.
     pub(crate) default: &'static str,
     pub(crate) support: Support,
     pub(crate) help: &'static str,
 }
 
-/// The flag called `name`.
+/// Looks up a flag by name.
 pub(crate) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
@@ -167,17 +168,17 @@ const fn obsolete(name: &'static str) -> Flag {
     flag(Section::Obsolete, name, Kind::Obsolete, "", Obsolete, "")
 }
 
-/// What `--log-rotation-config-json` is unless set.
+/// The default value of `--log-rotation-config-json`.
 const LOG_ROTATION_DEFAULT: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
 const NO_BOLT: &str = "data is in memory, not in bbolt";
-/// See `--downgrade-check-time`.
+/// The reason why `--downgrade-check-time` has no effect.
 const NO_DOWNGRADE_POLLING: &str = "a downgrade ends as soon as all members run the target version";
 const SIZE_BASED_CHECKPOINTS: &str = "checkpoints depend on WAL size, not entry count";
 const SELF_PACED_COMPACTION: &str = "compaction paces itself";
 
-/// Every flag of etcd 3.7 in the order of its help text, and our own.
+/// All flags of etcd 3.7, in the order of its help text, plus the Quorate-only flags.
 #[rustfmt::skip]
 pub(crate) const FLAGS: &[Flag] = &[
     member("name", Text, "default", Works, "Name of this member; must be unique in the cluster."),

@@ -1,6 +1,7 @@
 //! etcd's feature gates: `--feature-gates A=true,B=false`.
 //!
-//! Owns the names, their stages and what is on. What a gate does lives where it is looked at.
+//! This module defines the gates and tracks which are enabled. Each gate's behavior is implemented
+//! in the code that checks it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,17 +10,17 @@ use quorate_etcd_cli::go::number::parse_bool;
 
 use super::flags::Support;
 
-/// How settled a gate is; `AllAlpha` and `AllBeta` switch those of one stage.
+/// The maturity of a feature gate. `AllAlpha` and `AllBeta` set all gates of one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Off by default.
+    /// Disabled by default.
     Alpha,
-    /// On by default.
+    /// Enabled by default.
     Beta,
 }
 
 impl Stage {
-    /// The label that `etcd_server_feature_enabled` carries.
+    /// Returns the value of the `stage` label of `etcd_server_feature_enabled`.
     pub fn label(self) -> &'static str {
         match self {
             Self::Alpha => "ALPHA",
@@ -28,16 +29,16 @@ impl Stage {
     }
 }
 
-/// One gate that etcd 3.7 or 3.8 knows.
+/// A feature gate of etcd 3.7 or 3.8.
 #[derive(Debug)]
 pub struct Gate {
-    /// As written in the flag.
+    /// The name used in `--feature-gates`.
     pub name: &'static str,
-    /// How settled it is.
+    /// The gate's maturity.
     pub stage: Stage,
-    /// Whether it is on unless set.
+    /// Whether the gate is enabled by default.
     pub default: bool,
-    /// What Quorate does with it.
+    /// Quorate's level of support for the gate.
     pub support: Support,
 }
 
@@ -50,7 +51,7 @@ const fn gate(name: &'static str, stage: Stage, default: bool, support: Support)
     }
 }
 
-/// Every gate, by name.
+/// All feature gates, sorted by name.
 pub const GATES: [Gate; 12] = [
     gate("AllAlpha", Stage::Alpha, false, Support::Works),
     gate("AllBeta", Stage::Beta, false, Support::Works),
@@ -69,7 +70,7 @@ pub const GATES: [Gate; 12] = [
         false,
         Support::NoEffect("lease checkpoints are always persisted"),
     ),
-    // From etcd 3.8 on.
+    // Added in etcd 3.8.
     gate(
         "NonBlockingDefrag",
         Stage::Beta,
@@ -97,17 +98,17 @@ pub const GATES: [Gate; 12] = [
     ),
 ];
 
-/// The gates that were set, with those that a group switched.
+/// The feature gates that were set, either explicitly or through `AllAlpha` or `AllBeta`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     set: BTreeMap<&'static str, bool>,
 }
 
 impl FeatureGates {
-    /// Takes in one value of the flag; several add up.
+    /// Merges one `--feature-gates` value into the set. Later values override earlier ones.
     ///
     /// # Errors
-    /// With etcd's message for the first bad pair.
+    /// Returns etcd's error message for the first invalid pair.
     pub(super) fn merge(&mut self, text: &str) -> Result<(), String> {
         let mut pairs = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -137,16 +138,16 @@ impl FeatureGates {
         Ok(())
     }
 
-    /// Whether the gate `name` is on.
+    /// Whether the gate `name` is enabled.
     pub fn enabled(&self, name: &str) -> bool {
         let gate = GATES
             .iter()
             .find(|gate| gate.name == name)
-            .expect("gates are named by the table");
+            .expect("the gate is listed in `GATES`");
         self.set.get(gate.name).copied().unwrap_or(gate.default)
     }
 
-    /// The gates whose setting differs from their default.
+    /// Returns the gates whose setting differs from their default.
     pub fn changed(&self) -> impl Iterator<Item = &'static Gate> {
         GATES
             .iter()
@@ -154,7 +155,7 @@ impl FeatureGates {
     }
 }
 
-/// What was set, as the flag would be written.
+/// Formats the gates that were set, in `--feature-gates` syntax.
 impl fmt::Display for FeatureGates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, (name, on)) in self.set.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What `--help` and `--version` print, and what a misused flag is answered with.
+//! The output of `--help` and `--version`, and the usage text printed after a flag error.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use super::ETCD_VERSION;
 use super::flags::{FLAGS, Kind, Section, Support};
 use super::gates::GATES;
 
-/// The first part of the help text, which also follows a misused flag.
+/// Returns the usage summary, which starts the help text and follows a flag error.
 pub(super) fn usage() -> String {
     "Usage:
 
@@ -56,11 +56,11 @@ const SECTIONS: [(Section, &str); 12] = [
     (Section::Meta, "Meta"),
 ];
 
-/// The whole help text.
+/// Returns the full help text.
 pub(super) fn flags_text() -> String {
     let mut text = usage();
     for (section, title) in SECTIONS {
-        write!(text, "\n{title}:\n").expect("a string takes all");
+        write!(text, "\n{title}:\n").expect("writing to a `String` cannot fail");
         for flag in FLAGS.iter().filter(|flag| flag.section == section) {
             let default = if flag.name == "data-dir" {
                 "${name}.etcd"
@@ -77,7 +77,7 @@ pub(super) fn flags_text() -> String {
                 "  --{} '{default}'\n    {}{suffix}\n",
                 flag.name, flag.help
             )
-            .expect("a string takes all");
+            .expect("writing to a `String` cannot fail");
             if flag.kind == Kind::Gates {
                 text.push_str(&gates_text());
             }
@@ -100,12 +100,12 @@ fn gates_text() -> String {
             "    {}=true|false ({stage} default={}{suffix})",
             gate.name, gate.default
         )
-        .expect("a string takes all");
+        .expect("writing to a `String` cannot fail");
     }
     text
 }
 
-/// The text of `--version`; tools look for the line of etcd's version.
+/// Returns the output of `--version`. Tools parse its `etcd Version:` line.
 pub fn version_text() -> String {
     let (os, architecture) = (std::env::consts::OS, std::env::consts::ARCH);
     format!(

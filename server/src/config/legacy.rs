@@ -1,7 +1,8 @@
-//! Flags of etcd 3.4 to 3.6 that etcd 3.7 does not know any more, and what became of them.
+//! Backward compatibility for flags of etcd 3.4 to 3.6 that etcd 3.7 has removed.
 //!
-//! Templates outlive the versions that they were written for, so an old name is taken for the new one, with a warning.
-//! If both are given, the new one counts. An old flag without a successor is taken only where it asks for nothing.
+//! Deployment templates outlive the version that they were written for, so a legacy flag is mapped
+//! to its replacement, with a warning. If both are given, the replacement wins. A flag without a
+//! replacement is accepted only if its value does not request a removed feature.
 
 use quorate_etcd_cli::go::number::parse_bool;
 
@@ -9,25 +10,27 @@ use super::flags::{Flag, Kind, find};
 use super::notice::Notice;
 use super::settings::{Settings, Value};
 
-/// A flag that is gone.
+/// A flag that etcd 3.7 has removed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LegacyFlag {
-    /// Without dashes.
+    /// The flag's name, without leading dashes.
     pub(super) name: &'static str,
     successor: Successor,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Successor {
-    /// It has another name.
+    /// Renamed to the given flag.
     Flag(&'static str),
-    /// It is a feature gate.
+    /// Replaced by the given feature gate.
     Gate(&'static str),
-    /// It was a switch for this value of this flag.
+    /// A boolean flag that is equivalent to setting the given flag to the given value.
     Setting(&'static str, &'static str),
-    /// Nothing; of a switch that is off, that is no loss, and of some it never is.
+    /// A boolean flag without a replacement. `false` is always accepted; `true` is rejected if it
+    /// enables a removed feature.
     RemovedBool { enables_feature: bool },
-    /// Nothing; that is no loss if it has one of these values, or whatever its value if there are none.
+    /// A flag without a replacement. Only the listed values are accepted, or any value if the list
+    /// is empty.
     Removed(&'static [&'static str]),
 }
 
@@ -82,13 +85,14 @@ const LEGACY_FLAGS: &[LegacyFlag] = &[
     legacy("proxy", Removed(&["", "off"])),
 ];
 
-/// The former flag called `name`.
+/// Looks up a legacy flag by name.
 pub(super) fn find_legacy(name: &str) -> Option<&'static LegacyFlag> {
     LEGACY_FLAGS.iter().find(|entry| entry.name == name)
 }
 
-/// The former flag whose variable is called `suffix`, without its prefix. etcd has always let pass variables that it
-/// does not know, so that only names which can mean nothing else are taken up again.
+/// Looks up a legacy flag by its environment variable name, without the prefix. Only
+/// `experimental-` flags match: etcd has always ignored unknown variables, so other names may be in
+/// use for something else.
 pub(super) fn find_variable(suffix: &str) -> Option<&'static LegacyFlag> {
     let mut experimental = LEGACY_FLAGS
         .iter()
@@ -97,7 +101,7 @@ pub(super) fn find_variable(suffix: &str) -> Option<&'static LegacyFlag> {
 }
 
 impl LegacyFlag {
-    /// Whether a value follows only behind an equals sign.
+    /// Whether this is a boolean flag, which takes a value only after `=`.
     pub(super) fn is_bool(&self) -> bool {
         match self.successor {
             Successor::Flag(name) => successor(name).kind == Kind::Bool,
@@ -106,7 +110,7 @@ impl LegacyFlag {
         }
     }
 
-    /// The flag that has the values which this one had, if it is not a switch for something else.
+    /// Returns the current flag if this flag was simply renamed.
     pub(super) fn renamed_flag(&self) -> Option<&'static Flag> {
         match self.successor {
             Successor::Flag(name) => Some(successor(name)),
@@ -114,7 +118,7 @@ impl LegacyFlag {
         }
     }
 
-    /// Reads `text` as a value of it; none if there is no such value any more.
+    /// Parses `text` as this flag's value. Returns `None` if the value requests a removed feature.
     pub(super) fn parse(&self, text: &str) -> Option<Result<Value, String>> {
         let as_bool = parse_bool(text);
         match self.successor {
@@ -135,7 +139,8 @@ impl LegacyFlag {
         }
     }
 
-    /// Gives `value` to what took this flag's place, unless that was set itself.
+    /// Applies `value` to this flag's replacement, unless the replacement was set explicitly, and
+    /// adds a warning to `notices`.
     pub(super) fn apply(&self, value: Value, settings: &mut Settings, notices: &mut Vec<Notice>) {
         let (replacement, is_set) = match (&self.successor, value) {
             (Successor::Flag(name), value) => (
@@ -169,7 +174,7 @@ impl LegacyFlag {
 }
 
 fn successor(name: &str) -> &'static Flag {
-    find(name).expect("successors are flags of the table")
+    find(name).expect("every replacement is in the flag table")
 }
 
 #[cfg(test)]
@@ -189,7 +194,7 @@ mod tests {
 
     #[test]
     fn legacy_flag_maps_to_its_replacement_with_a_warning() {
-        // As OpenShift and templates for etcd 3.5 have them.
+        // OpenShift and deployment templates for etcd 3.5 use these flags.
         let (settings, notices) = flags(
             "--experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval 5s \
              --experimental-compact-hash-check-enabled --experimental-max-learners=3 --debug",

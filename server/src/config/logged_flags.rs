@@ -1,7 +1,5 @@
-//! Settings that a member only speaks of when it starts: those that change nothing here, and those whose meaning is
-//! kept elsewhere in another shape.
-//!
-//! Owns their values as they stand in the log. Never looked at for anything else.
+//! Flag values that are kept only for the startup log line. These flags either have no effect in
+//! Quorate or are stored elsewhere in `Config` in parsed form.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +8,7 @@ use serde_json::Value as Json;
 
 use super::settings::{Settings, Value};
 
-/// The flags.
+/// The names of the flags that [`LoggedFlags`] stores.
 const LOGGED_FLAGS: [&str; 18] = [
     "auto-compaction-mode",
     "discovery-cacert",
@@ -32,7 +30,7 @@ const LOGGED_FLAGS: [&str; 18] = [
     "snapshot-count",
 ];
 
-/// What was asked for, or the defaults.
+/// The configured or default values of the flags that are logged at startup, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedFlags(BTreeMap<&'static str, Json>);
 
@@ -44,16 +42,16 @@ impl LoggedFlags {
         Self(values.collect())
     }
 
-    /// The value of `--flag`.
+    /// Returns the value of `--flag`.
     ///
     /// # Panics
-    /// When this flag is none of them.
+    /// Panics if `flag` is not one of the logged flags.
     pub fn get(&self, flag: &str) -> Json {
         self.0[flag].clone()
     }
 }
 
-/// As etcd logs such a value.
+/// Converts a flag value to the JSON form that etcd logs.
 fn json(value: Value) -> Json {
     match value {
         Value::Text(text) => text.into(),
@@ -61,6 +59,6 @@ fn json(value: Value) -> Json {
         Value::Unsigned(number) => number.into(),
         Value::Duration(nanoseconds) => duration::format_nanos(nanoseconds).into(),
         Value::List(texts) => texts.join(",").into(),
-        other => panic!("no such flag is announced: {other:?}"),
+        other => panic!("no logged flag has this value type: {other:?}"),
     }
 }

@@ -1,7 +1,7 @@
-//! Where log lines go, in which shape, and how their file is replaced when it is full.
+//! Parses the logging flags: outputs, level, format and rotation.
 //!
-//! Owns the meaning of `--logger`, `--log-…` and `--enable-log-rotation`, which etcd checks before everything else, in
-//! its order and words. Never opens a file: that is done when the log is.
+//! Like etcd, Quorate validates `--logger`, `--log-*` and `--enable-log-rotation` before all other
+//! flags, in the same order and with the same messages. This module opens no files.
 
 use std::path::PathBuf;
 
@@ -12,14 +12,14 @@ use super::ConfigError;
 use super::settings::Settings;
 
 const MEGABYTE: u64 = 1 << 20;
-/// What `maxsize` 0 means.
+/// The rotation size used when `maxsize` is 0.
 const MEGABYTES_DEFAULT: u64 = 100;
 
-/// All outputs but this one are for nothing when it is among them.
+/// If this path is among the outputs, all log output is discarded.
 const DEV_NULL: &str = "/dev/null";
 const JOURNAL: &str = "systemd/journal";
 
-/// Reads and checks the log's settings.
+/// Parses and validates the logging flags.
 pub(super) fn log_config(settings: &Settings) -> Result<LogConfig, ConfigError> {
     match settings.text("logger").as_str() {
         "zap" => {}
@@ -88,7 +88,7 @@ fn parse_outputs(outputs: Vec<String>) -> Vec<LogOutput> {
             JOURNAL => LogOutput::Journal,
             path => LogOutput::File(PathBuf::from(path)),
         };
-        // A configuration file may name a place twice.
+        // A configuration file may list the same output twice.
         if !parsed.contains(&destination) {
             parsed.push(destination);
         }
@@ -96,7 +96,8 @@ fn parse_outputs(outputs: Vec<String>) -> Vec<LogOutput> {
     parsed
 }
 
-/// One file at most can be rotated, and something else must be there if there is none.
+/// Checks the outputs for log rotation: at most one may be a file, and a single output must be a
+/// file.
 fn check_rotation_outputs(outputs: &[String]) -> Result<(), ConfigError> {
     let files = outputs
         .iter()
@@ -111,7 +112,7 @@ fn check_rotation_outputs(outputs: &[String]) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Reads the JSON of the flag. Unknown keys are left alone, and a file's name among them.
+/// Parses `--log-rotation-config-json`. Unknown keys, including `filename`, are ignored.
 fn parse_rotation(text: &str) -> Result<Rotation, ConfigError> {
     let value: Value = serde_json::from_str(text)
         .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
@@ -139,7 +140,7 @@ fn parse_rotation(text: &str) -> Result<Rotation, ConfigError> {
             _ => {}
         }
     }
-    // etcd takes it, and then writes no line at all.
+    // etcd accepts a negative `maxsize`, and then logs nothing at all.
     let megabytes = u64::try_from(megabytes)
         .map_err(|_| "invalid log rotation config: maxsize must not be negative")?;
     let megabytes = if megabytes == 0 {
@@ -174,7 +175,7 @@ fn json_bool(key: &str, value: &Value) -> Result<bool, ConfigError> {
     }
 }
 
-/// In the words of Go's library, which tools look for.
+/// Formats a type error exactly as Go's `encoding/json` does, because tools match on that message.
 fn type_mismatch(found: &str, key: &str, expected: &str) -> ConfigError {
     format!(
         "invalid log rotation config: json: cannot unmarshal {found} into Go struct field \

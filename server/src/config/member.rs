@@ -1,4 +1,4 @@
-//! The configuration of a member: settings that were checked, each with its meaning.
+//! [`Config`], the validated and typed configuration of a member.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -22,147 +22,160 @@ use super::{
 };
 use crate::retention::Retention;
 
-/// A checked configuration of one member.
+/// The validated configuration of one member.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// `--name`.
+    /// The member's name (`--name`).
     pub name: String,
-    /// `--data-dir`, or `NAME.etcd`.
+    /// The data directory (`--data-dir`). Defaults to `NAME.etcd`.
     pub data_dir: PathBuf,
-    /// `--wal-dir`, if the log is not to lie in the data directory; see [`Config::wal_dir`].
+    /// The value of `--wal-dir`, if set. [`Config::wal_dir`] returns the effective directory.
     pub dedicated_wal_dir: Option<PathBuf>,
 
-    /// `--listen-peer-urls`; IP addresses or localhost.
+    /// The URLs to listen on for peers (`--listen-peer-urls`). TCP hosts are IP addresses or
+    /// `localhost`.
     pub listen_peer_urls: Vec<Url>,
-    /// `--listen-client-urls`; IP addresses or localhost.
+    /// The URLs to listen on for clients (`--listen-client-urls`). TCP hosts are IP addresses or
+    /// `localhost`.
     pub listen_client_urls: Vec<Url>,
-    /// `--listen-client-http-urls`: if there are any, the client URLs carry gRPC alone.
+    /// The URLs for client HTTP traffic (`--listen-client-http-urls`). If any are set,
+    /// `listen_client_urls` serve only gRPC.
     pub listen_client_http_urls: Vec<Url>,
-    /// `--listen-metrics-urls`: /metrics and the health checks, nothing else.
+    /// Additional URLs that serve only `/metrics` and the health checks (`--listen-metrics-urls`).
     pub listen_metrics_urls: Vec<Url>,
-    /// `--initial-advertise-peer-urls`.
+    /// The URLs at which peers reach this member (`--initial-advertise-peer-urls`).
     pub initial_advertise_peer_urls: Vec<Url>,
-    /// `--advertise-client-urls`.
+    /// The URLs at which clients reach this member (`--advertise-client-urls`).
     pub advertise_client_urls: Vec<Url>,
 
-    /// `--initial-cluster` as written; read by [`Config::initial_peer_urls`] when there is no data yet.
+    /// The unparsed value of `--initial-cluster`. [`Config::initial_peer_urls`] parses it when the
+    /// member has no data yet.
     pub initial_cluster: String,
-    /// `--initial-cluster-state`: false is "new".
+    /// Whether `--initial-cluster-state` is `existing` rather than `new`.
     pub joins_existing_cluster: bool,
-    /// `--initial-cluster-token`.
+    /// The token from which member and cluster IDs are derived (`--initial-cluster-token`).
     pub initial_cluster_token: String,
-    /// Where the other first members are found, if the flags do not name them.
+    /// The v3 discovery settings, if the initial members come from a discovery service.
     pub discovery: Option<Discovery>,
-    /// Where DNS lists the members of a new cluster, if it does.
+    /// The DNS SRV discovery settings, if `--discovery-srv` is set.
     pub by_dns: Option<SrvDiscovery>,
-    /// Whether all other members are lost, and this one is to go on without them.
+    /// Whether to remove all other members and continue as a single-member cluster
+    /// (`--force-new-cluster`).
     pub force_new_cluster: bool,
 
-    /// `--unsafe-no-fsync`: whether nothing is ever synced to the disk.
+    /// Whether fsync is disabled (`--unsafe-no-fsync`).
     pub unsafe_no_fsync: bool,
-    /// `--memory-mlock`: whether memory is kept from being swapped out.
+    /// Whether to lock the process's memory to prevent swapping (`--memory-mlock`).
     pub memory_mlock: bool,
 
     /// `--heartbeat-interval`: the length of one Raft tick.
     pub heartbeat_interval: Duration,
     /// `--election-timeout` in heartbeat intervals, rounded down as in etcd; at least 5.
     pub election_ticks: u32,
-    /// `--initial-election-tick-advance`: whether the first election timeout is shorter than the others.
+    /// Whether the first election timeout after startup is shortened
+    /// (`--initial-election-tick-advance`).
     pub initial_election_tick_advance: bool,
-    /// `--pre-vote`.
+    /// Whether Raft's pre-vote phase is enabled (`--pre-vote`).
     pub pre_vote: bool,
-    /// `--auto-compaction-mode` and `--auto-compaction-retention`.
+    /// The history that auto-compaction keeps (`--auto-compaction-mode` and
+    /// `--auto-compaction-retention`).
     pub retention: Retention,
-    /// `--strict-reconfig-check`.
+    /// Whether to reject membership changes that would cause a loss of quorum
+    /// (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
-    /// `--max-learners`.
+    /// The maximum number of learners (`--max-learners`).
     pub max_learners: usize,
-    /// `--corrupt-check-time`; zero is never.
+    /// The interval between corruption checks (`--corrupt-check-time`). Zero disables them.
     pub corrupt_check_interval: Duration,
-    /// `--compact-hash-check-time`.
+    /// The interval between compaction hash checks (`--compact-hash-check-time`).
     pub compact_hash_check_interval: Duration,
-    /// What this member does by itself while it leads: `--promote-learners-after` and so on.
+    /// The automatic cluster management policies, such as `--promote-learners-after`, which apply
+    /// while this member is leader.
     pub policies: Policies,
-    /// `--feature-gates`.
+    /// The feature gates (`--feature-gates`).
     pub gates: FeatureGates,
 
-    /// `--quota-backend-bytes` with 0 replaced by etcd's default; negative is off.
+    /// The storage quota (`--quota-backend-bytes`), with 0 replaced by etcd's default. A negative
+    /// value disables the quota.
     pub quota_bytes: i64,
-    /// `--max-txn-ops`.
+    /// The maximum number of operations in a transaction (`--max-txn-ops`).
     pub max_txn_ops: usize,
-    /// `--max-request-bytes`.
+    /// The maximum size of a client request (`--max-request-bytes`).
     pub max_request_bytes: usize,
-    /// `--max-concurrent-streams` of one connection.
+    /// The maximum number of streams per client connection (`--max-concurrent-streams`).
     pub max_concurrent_streams: u32,
-    /// `--grpc-keepalive-interval`; none is never.
+    /// The interval between keepalive pings (`--grpc-keepalive-interval`). `None` disables them.
     pub grpc_keepalive_interval: Option<Duration>,
-    /// `--grpc-keepalive-timeout`; none is forever.
+    /// The timeout for a keepalive ping (`--grpc-keepalive-timeout`). `None` means no timeout.
     pub grpc_keepalive_timeout: Option<Duration>,
-    /// TLS with clients.
+    /// The TLS settings for client connections.
     #[cfg(not(madsim))]
     pub client_security: Security,
-    /// TLS between members.
+    /// The TLS settings for peer connections.
     #[cfg(not(madsim))]
     pub peer_security: Security,
-    /// `--raft-read-timeout`, at least 5 s.
+    /// The read timeout for peer connections (`--raft-read-timeout`), at least 5 s.
     pub raft_read_timeout: Duration,
-    /// `--raft-write-timeout`, at least 5 s.
+    /// The write timeout for peer connections (`--raft-write-timeout`), at least 5 s.
     pub raft_write_timeout: Duration,
-    /// `--socket-reuse-port`.
+    /// Whether listeners set `SO_REUSEPORT` (`--socket-reuse-port`).
     pub socket_reuse_port: bool,
-    /// `--watch-progress-notify-interval`, at least 100 ms.
+    /// The interval between watch progress notifications (`--watch-progress-notify-interval`), at
+    /// least 100 ms.
     pub watch_progress_notify_interval: Duration,
-    /// `--warning-apply-duration`.
+    /// The apply latency above which a warning is logged (`--warning-apply-duration`).
     pub warning_apply_duration: Duration,
-    /// `--warning-unary-request-duration`.
+    /// The unary request latency above which a warning is logged
+    /// (`--warning-unary-request-duration`).
     pub warning_unary_request_duration: Duration,
 
-    /// `--auth-token`: the kind of token and its options, not yet read.
+    /// The unparsed token type and options (`--auth-token`).
     pub auth_token: String,
-    /// `--auth-token-ttl`; zero is etcd's default.
+    /// The lifetime of a simple token (`--auth-token-ttl`). Zero selects etcd's default.
     pub auth_token_ttl: Duration,
-    /// `--bcrypt-cost`, from 4 to 31.
+    /// The cost factor for password hashes (`--bcrypt-cost`), from 4 to 31.
     pub bcrypt_cost: u32,
 
-    /// `--enable-grpc-gateway`: JSON over HTTP below `/v3/`.
+    /// Whether the JSON gateway is served under `/v3/` (`--enable-grpc-gateway`).
     pub gateway: bool,
-    /// `--enable-pprof`, or a log of everything: whether `/debug/pprof/` is served.
+    /// Whether `/debug/pprof/` is served. Enabled by `--enable-pprof` or `--log-level=debug`.
     pub profiles: bool,
-    /// `--cors`: origins, or `*`.
+    /// The allowed CORS origins, or `*` for all (`--cors`).
     pub cors: Vec<String>,
-    /// `--host-whitelist`: host names, or `*`.
+    /// The allowed `Host` header values, or `*` for all (`--host-whitelist`).
     pub host_whitelist: Vec<String>,
-    /// `--metrics=extensive`: measure the duration of each gRPC method.
+    /// Whether to record a latency histogram for each gRPC method (`--metrics=extensive`).
     pub metrics_extensive: bool,
-    /// `--log-…`.
+    /// The logging settings (`--log-*`).
     pub log: LogConfig,
-    /// `--distributed-tracing-…`, if traces are sent.
+    /// The distributed tracing settings (`--distributed-tracing-*`), if tracing is enabled.
     #[cfg(not(madsim))]
     pub tracing: Option<Tracing>,
 
-    /// `--backup-…`, if there is to be any.
+    /// The continuous backup settings (`--backup-*`), if backups are enabled.
     #[cfg(not(madsim))]
     pub backups: Option<Backups>,
 
-    /// Flags that are only spoken of.
+    /// Flag values that are kept only for the startup log line.
     pub announced: LoggedFlags,
-    /// What should be logged about the configuration once there is a log.
+    /// Messages about the configuration, to be logged once logging is initialized.
     pub notices: Vec<Notice>,
 }
 
-/// What `--bcrypt-cost` may be.
+/// The valid range of `--bcrypt-cost`.
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
-/// What it is otherwise.
+/// The bcrypt cost used when `--bcrypt-cost` is out of range.
 const BCRYPT_COST_DEFAULT: u32 = 10;
-/// What `--quota-backend-bytes=0` means.
+/// The quota used when `--quota-backend-bytes` is 0.
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-/// What `--watch-progress-notify-interval=0` means.
+/// The interval used when `--watch-progress-notify-interval` is 0.
 const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
-/// No faster than this.
+/// Shorter watch progress intervals are raised to this value.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 
 impl Config {
-    /// Checks `settings` and gives them their meaning; `default_host` is asked for this machine's address.
+    /// Validates `settings` and builds the configuration. `default_host` is called if the host's IP
+    /// address is needed.
     pub(super) fn new(
         settings: &Settings,
         origin: Origin,
@@ -205,7 +218,7 @@ impl Config {
             corrupt_check_interval: positive(settings.duration("corrupt-check-time"))
                 .unwrap_or_default(),
             compact_hash_check_interval: positive(settings.duration("compact-hash-check-time"))
-                .expect("it was checked"),
+                .expect("`checks::check` ensures a positive interval"),
             policies: policies(settings),
             gates: settings.gates(),
             quota_bytes: match settings.signed("quota-backend-bytes") {
@@ -215,7 +228,7 @@ impl Config {
             max_txn_ops: saturating_usize(settings.unsigned("max-txn-ops")),
             max_request_bytes: saturating_usize(settings.unsigned("max-request-bytes")),
             max_concurrent_streams: u32::try_from(settings.unsigned("max-concurrent-streams"))
-                .expect("the table bounds it"),
+                .expect("the flag table limits this value to `u32`"),
             grpc_keepalive_interval: positive(settings.duration("grpc-keepalive-interval")),
             grpc_keepalive_timeout: positive(settings.duration("grpc-keepalive-timeout")),
             #[cfg(not(madsim))]
@@ -289,36 +302,37 @@ impl Config {
         }
     }
 
-    /// `--election-timeout`, as far as it is whole heartbeat intervals.
+    /// Returns `--election-timeout`, rounded down to a whole number of heartbeat intervals.
     pub fn election_timeout(&self) -> Duration {
         self.heartbeat_interval * self.election_ticks
     }
 
-    /// How long a request may take: 5 s for queues and disks and two elections.
+    /// Returns the request timeout: 5 s for queueing and disk I/O, plus two election timeouts.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout()
     }
 
-    /// The shortest life of a lease in seconds: one and a half election timeouts, rounded up.
+    /// Returns the minimum lease TTL in seconds: 1.5 election timeouts, rounded up.
     pub fn min_lease_ttl(&self) -> i64 {
         let ticks = 3 * self.election_ticks / 2;
         i64::try_from((self.heartbeat_interval * ticks).as_millis().div_ceil(1000))
-            .expect("under a day")
+            .expect("the election timeout has an upper bound")
     }
 
-    /// After how long without a leader watches that require one end.
+    /// Returns how long the member may be without a leader before it cancels watches that require a
+    /// leader.
     pub fn leader_loss_timeout(&self) -> Duration {
         3 * self.election_timeout()
     }
 
-    /// The directory of the log files.
+    /// Returns the directory of the WAL segments.
     pub fn wal_dir(&self) -> PathBuf {
         self.dedicated_wal_dir
             .clone()
             .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
     }
 
-    /// The directory of the database image.
+    /// Returns the directory of the checkpoint (`db`) file.
     pub fn snap_dir(&self) -> PathBuf {
         self.data_dir.join("member").join("snap")
     }
@@ -337,14 +351,15 @@ fn saturating_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// etcd raises what is shorter than its default: the other side beats at that.
+/// Raises a peer timeout to at least the default, as etcd does, because peers time their link
+/// heartbeats by the default.
 fn peer_timeout(nanoseconds: i64) -> Duration {
     positive(nanoseconds)
         .unwrap_or_default()
         .max(limits::IO_TIMEOUT)
 }
 
-/// The duration, or none when it is zero or negative.
+/// Converts nanoseconds to a `Duration`. Returns `None` if the value is zero or negative.
 pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
     u64::try_from(nanoseconds)
         .ok()
@@ -352,7 +367,7 @@ pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
         .map(Duration::from_nanos)
 }
 
-/// Reads a positive duration as Go writes it, for options inside of a flag.
+/// Parses a positive duration in Go's syntax, for an option within a flag's value.
 pub(crate) fn go_duration(text: &str) -> Result<Duration, String> {
     let nanoseconds = duration::parse(text).map_err(|error| error.short_reason().to_owned())?;
     positive(nanoseconds).ok_or_else(|| format!("the TTL must be positive, got {text}"))

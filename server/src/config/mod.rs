@@ -1,14 +1,15 @@
-//! What the user asked for: etcd's flags, environment variables and configuration file, read and checked.
+//! Parses and validates the server configuration: etcd's flags, environment variables and
+//! configuration file.
 //!
-//! Owns the table of flags and the one [`Config`] that comes of it, which holds only plain values that were checked.
-//! Never opens a socket or a data directory; the only looks outside are for this machine's address, when a member
-//! listens everywhere and advertises nothing, and for the limit of open files.
+//! A table of flags drives the parser, and the result is a [`Config`] of validated values. This
+//! module never opens a listener or the data directory. It queries the OS for the open file limit,
+//! and for the host's address when a member listens on `0.0.0.0` and advertises the default URLs.
 //!
 //! ```text
 //! arguments ─┐                                   ┌─ Run(Config)      start a member
 //! environment├─ settings ── checks ── Outcome ───┼─ Print(text)      stdout, exit 0
-//! file ──────┘  (by the table of flags)          ├─ Misused(text)    stderr, exit 2
-//!                                                └─ Refused(Refusal) a log line, exit 1
+//! file ──────┘  (per the flag table)             ├─ Misused(text)    stderr, exit 2
+//!                                                └─ Refused(..)      log line, exit 1
 //! ```
 
 #[cfg(not(madsim))]
@@ -60,7 +61,7 @@ pub use self::url::{Scheme, Url, texts};
 
 pub use crate::compat::config::*;
 pub use quorate_daemon::log::{LogConfig, LogLevel, LogOutput, Rotation};
-/// A duration as Go prints it, for log fields: `1h15m0s`, `300ms`.
+/// Formats a duration as Go does, for log fields: `1h15m0s`, `300ms`.
 pub use quorate_etcd_cli::go::duration::format as duration_text;
 pub use quorate_proto::ETCD_VERSION;
 

@@ -1,22 +1,22 @@
-//! What should be logged once there is a log.
+//! Log messages that are buffered while the configuration is parsed, before logging is initialized.
 
-/// What went well, and is worth a line.
+/// A non-fatal message about the configuration, to be logged later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// How bad it is.
+    /// The log level.
     pub level: NoticeLevel,
-    /// The message.
+    /// The log message.
     pub message: String,
-    /// Its fields.
+    /// The structured log fields, as (key, value).
     pub fields: Vec<(&'static str, String)>,
 }
 
-/// How bad a notice is.
+/// The log level of a [`Notice`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoticeLevel {
-    /// Good to know.
+    /// An informational message.
     Info,
-    /// Probably not wanted.
+    /// A warning about a probable misconfiguration.
     Warn,
 }
 

@@ -1,24 +1,25 @@
-//! How clients, the other members and this one recognise each other: the flags of TLS, which `--peer-…` repeats for
-//! members.
+//! TLS configuration for client and peer connections. Most client flags have a `--peer-*`
+//! counterpart.
 
 use quorate_net::tls::{TlsInfo, TlsVersion};
 
 use super::ConfigError;
 use super::settings::Settings;
 
-/// TLS with clients, or between members.
+/// The TLS settings for either client or peer connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Security {
-    /// Files and rules.
+    /// The certificate, key and CA files, and the verification rules.
     pub info: TlsInfo,
-    /// `--auto-tls`, `--peer-auto-tls`: makes a certificate when none is named.
+    /// Whether to generate a self-signed certificate if none is configured (`--auto-tls`,
+    /// `--peer-auto-tls`).
     pub auto_tls: bool,
-    /// `--self-signed-cert-validity`.
+    /// The validity of a generated certificate, in years (`--self-signed-cert-validity`).
     pub certificate_years: u64,
 }
 
 impl Security {
-    /// TLS with clients.
+    /// Reads the TLS flags for client connections.
     pub(super) fn for_clients(settings: &Settings) -> Result<Self, ConfigError> {
         let mut security = Self::new(settings, "")?;
         security.info.crl_file = settings.text("client-crl-file");
@@ -26,7 +27,7 @@ impl Security {
         Ok(security)
     }
 
-    /// TLS between members.
+    /// Reads the TLS flags for peer connections.
     pub(super) fn for_peers(settings: &Settings) -> Result<Self, ConfigError> {
         let mut security = Self::new(settings, "peer-")?;
         let info = &mut security.info;
@@ -37,7 +38,7 @@ impl Security {
         Ok(security)
     }
 
-    /// What both have, under names that differ by a prefix or not at all.
+    /// Reads the flags that exist for both clients and peers. `prefix` is `""` or `"peer-"`.
     fn new(settings: &Settings, prefix: &str) -> Result<Self, ConfigError> {
         let text = |flag: &str| settings.text(&format!("{prefix}{flag}"));
         let version = |flag: &str| {

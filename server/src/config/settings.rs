@@ -1,6 +1,6 @@
-//! Typed settings: the value of each flag that was given, by the table of flags.
+//! Parses flag values into the types given by the flag table, and stores them by flag name.
 //!
-//! Owns how a text becomes a value. Never looks at what a setting means: that is the parent's work.
+//! This module does not interpret or cross-check the values; `checks` and `member` do that.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use super::legacy::LegacyFlag;
 use super::notice::Notice;
 use super::url::Url;
 
-/// The value of one flag.
+/// The parsed value of one flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
     Text(String),
     Bool(bool),
     Unsigned(u64),
     Signed(i64),
-    /// In nanoseconds.
+    /// A duration in nanoseconds, which may be negative.
     Duration(i64),
     Urls(Vec<Url>),
     List(Vec<String>),
@@ -29,7 +29,7 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// Reads `text` as a value of `flag`.
+    /// Parses `text` as a value of `flag`.
     pub(super) fn parse(flag: &Flag, text: &str) -> Result<Self, String> {
         let list = || text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let brief = |error: GoParseError| error.short_reason();
@@ -43,7 +43,7 @@ impl Value {
             Kind::Signed => Self::Signed(parse_int(text, 0).map_err(brief)?),
             Kind::Duration => Self::Duration(duration::parse(text).map_err(brief)?),
             Kind::Urls if text.is_empty() => Self::Urls(Vec::new()),
-            // Origins may be "all", which is no URL; they are looked at as texts.
+            // CORS origins are stored as strings, because the wildcard `*` is not a URL.
             Kind::Urls if flag.name == "cors" && text == "*" => Self::List(list()),
             Kind::Urls if flag.name == "cors" => {
                 Self::List(super::url::texts(&Url::parse_list(text)?))
@@ -58,7 +58,7 @@ impl Value {
             }
             Kind::List if text.is_empty() => Self::List(Vec::new()),
             Kind::List => Self::List(list()),
-            // The default of a choice need not be one of its values: it then means "not chosen".
+            // A default that is not among the choices means "unset".
             Kind::Choice(_) if text == flag.default => Self::Text(text.to_owned()),
             Kind::Choice(choices) if choices.contains(&text) => Self::Text(text.to_owned()),
             Kind::Choice(_) => return Err("invalid value".to_owned()),
@@ -72,22 +72,22 @@ impl Value {
     }
 
     fn default_of(flag: &Flag) -> Self {
-        Self::parse(flag, flag.default).expect("the defaults of the table are values")
+        Self::parse(flag, flag.default).expect("every default in the flag table is valid")
     }
 }
 
-/// The flags that were set, each with its last value.
+/// The flags that were set, each with its most recent value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     values: BTreeMap<&'static str, Value>,
-    /// Flags of older versions, in the order in which they were given; see [`Settings::adopt_former`].
+    /// Legacy flags in the order given, pending [`Settings::apply_legacy`].
     legacy_values: Vec<(&'static LegacyFlag, Value)>,
 }
 
 impl Settings {
-    /// Sets `flag` from a text.
+    /// Parses `text` and stores it as the value of `flag`.
     pub(super) fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
-        // Gates are the one flag whose values add up.
+        // Repeated `--feature-gates` values are merged. For all other flags, the last value wins.
         if let Some(Value::Gates(gates)) = self.values.get_mut(flag.name) {
             return gates.merge(text);
         }
@@ -99,7 +99,7 @@ impl Settings {
         self.values.insert(flag.name, value);
     }
 
-    /// Sets a flag only if it was not given.
+    /// Sets a flag unless it is already set, and returns whether it did so.
     pub(super) fn set_if_unset(&mut self, flag: &'static Flag, value: Value) -> bool {
         let was_unset = !self.values.contains_key(flag.name);
         if was_unset {
@@ -108,40 +108,44 @@ impl Settings {
         was_unset
     }
 
-    /// Sets gates as if they had been set before those that are.
+    /// Merges the feature gates in `text` with lower precedence than the gates that are already
+    /// set.
     pub(super) fn prepend_gates(&mut self, text: &str) {
         let mut gates = FeatureGates::default();
         for text in [text, &self.gates().to_string()] {
-            gates.merge(text).expect("they were read before");
+            gates
+                .merge(text)
+                .expect("the gate settings were already validated");
         }
         self.values.insert("feature-gates", Value::Gates(gates));
     }
 
-    /// Remembers a flag of older versions.
+    /// Records the value of a legacy flag, replacing any earlier value.
     pub(super) fn set_legacy(&mut self, legacy: &'static LegacyFlag, value: Value) {
         self.legacy_values.retain(|(other, _)| *other != legacy);
         self.legacy_values.push((legacy, value));
     }
 
-    /// Whether a flag of older versions was given.
+    /// Whether the legacy flag was given.
     pub(super) fn is_legacy_set(&self, legacy: &LegacyFlag) -> bool {
         self.legacy_values.iter().any(|(other, _)| *other == legacy)
     }
 
-    /// Gives the values of flags of older versions to their successors, once all others are known.
+    /// Maps the recorded legacy flags to their replacements. Call this after all other flags are
+    /// set.
     pub(super) fn apply_legacy(&mut self, notices: &mut Vec<Notice>) {
         for (legacy, value) in std::mem::take(&mut self.legacy_values) {
             legacy.apply(value, self, notices);
         }
     }
 
-    /// Whether the flag was given, at whatever value.
+    /// Whether the flag was set explicitly, even to its default value.
     pub(super) fn is_set(&self, name: &str) -> bool {
         assert!(find(name).is_some(), "unknown flag {name}");
         self.values.contains_key(name)
     }
 
-    /// The flags that were given.
+    /// Returns the flags that were set explicitly.
     pub(super) fn set_flags(&self) -> impl Iterator<Item = &'static Flag> {
         FLAGS
             .iter()
@@ -155,9 +159,9 @@ impl Settings {
             .is_some_and(|value| *value != Value::default_of(flag))
     }
 
-    /// The value of a flag of any kind.
+    /// Returns a flag's value, or its default if the flag is not set.
     pub(super) fn value(&self, name: &str) -> Value {
-        let flag = find(name).expect("flags are named by the table");
+        let flag = find(name).expect("the flag is in the flag table");
         self.values
             .get(name)
             .cloned()
@@ -167,43 +171,43 @@ impl Settings {
     pub(super) fn text(&self, name: &str) -> String {
         match self.value(name) {
             Value::Text(text) => text,
-            other => panic!("{name} is no text but {other:?}"),
+            other => panic!("{name} is not a string: {other:?}"),
         }
     }
 
     pub(super) fn bool(&self, name: &str) -> bool {
         match self.value(name) {
             Value::Bool(value) => value,
-            other => panic!("{name} is no switch but {other:?}"),
+            other => panic!("{name} is not a boolean: {other:?}"),
         }
     }
 
     pub(super) fn unsigned(&self, name: &str) -> u64 {
         match self.value(name) {
             Value::Unsigned(number) => number,
-            other => panic!("{name} is no unsigned number but {other:?}"),
+            other => panic!("{name} is not an unsigned integer: {other:?}"),
         }
     }
 
     pub(super) fn signed(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Signed(number) => number,
-            other => panic!("{name} is no number but {other:?}"),
+            other => panic!("{name} is not a signed integer: {other:?}"),
         }
     }
 
-    /// In nanoseconds.
+    /// Returns the value of a duration flag, in nanoseconds.
     pub(super) fn duration(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Duration(nanoseconds) => nanoseconds,
-            other => panic!("{name} is no duration but {other:?}"),
+            other => panic!("{name} is not a duration: {other:?}"),
         }
     }
 
     pub(super) fn urls(&self, name: &str) -> Vec<Url> {
         match self.value(name) {
             Value::Urls(urls) => urls,
-            other => panic!("{name} is no list of URLs but {other:?}"),
+            other => panic!("{name} is not a list of URLs: {other:?}"),
         }
     }
 
@@ -211,7 +215,7 @@ impl Settings {
         match self.value(name) {
             Value::List(texts) => texts,
             Value::Urls(urls) => super::url::texts(&urls),
-            other => panic!("{name} is no list but {other:?}"),
+            other => panic!("{name} is not a list: {other:?}"),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Where settings come from: the command line, the environment, or a file in place of both.
+//! The entry point of configuration parsing. Combines the command line with the environment, or
+//! reads a configuration file instead of both.
 
 use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
@@ -6,31 +7,33 @@ use super::environment::{self, EnvironmentError, PREFIXES};
 use super::settings::Settings;
 use super::{Config, ConfigError, Notice, default_host, file, help, version_text};
 
-/// What comes of the arguments.
+/// The action that the binary should take after parsing its configuration.
 #[derive(Debug)]
 pub enum Outcome {
-    /// Start a member.
+    /// Start a member with this configuration.
     Run(Box<Config>),
-    /// Print to standard output and end well: help or version.
+    /// Print the help or version text to stdout, and exit with status 0.
     Print(String),
-    /// Print to standard error and exit with 2: no such flag or value.
+    /// Print the usage error to stderr, and exit with status 2. The cause is an unknown flag or an
+    /// unparsable value.
     Misused(String),
-    /// Log it and exit with 1.
+    /// Log the validation error, and exit with status 1.
     Refused(ConfigRejection),
 }
 
-/// A configuration that cannot be run.
+/// The details of a configuration that failed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigRejection {
-    /// What is wrong.
+    /// The validation error.
     pub error: ConfigError,
-    /// A variable that a flag shadows: etcd then logs a line of its own.
+    /// The environment variable that conflicts with a flag, if that is the error. etcd logs a
+    /// specific message for this case.
     pub shadowed_variable: Option<String>,
-    /// What should be logged before.
+    /// Messages to log before the error.
     pub notices: Vec<Notice>,
 }
 
-/// Reads and checks `arguments` (without the program's name) and `environment`.
+/// Parses and validates `arguments` (without the binary's name) and `environment`.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome {
     let command_line = match command_line::parse(arguments) {
         Ok(command_line) => command_line,
@@ -99,7 +102,7 @@ fn build_config(
     Config::new(&settings, Origin::CommandLine, default_host).map_err(reject)
 }
 
-/// The configuration file that was asked for, if any.
+/// Returns the configuration file path from `--config-file` or its environment variable.
 fn config_file(
     settings: &Settings,
     environment: &[(String, String)],
@@ -111,7 +114,8 @@ fn config_file(
     Ok(environment::value_of(environment, "config-file")?.map(|(_, path)| path.to_owned()))
 }
 
-/// `ETCD_VERSION` is what containers are built with; it must not print the version and end.
+/// Removes the `VERSION` variables from the environment, with a warning. Container images set
+/// `ETCD_VERSION` at build time, and it must not act as `--version`.
 fn without_version(
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,

@@ -1,4 +1,4 @@
-//! What users give and what comes of it, rule by rule.
+//! Tests of flag parsing and validation, from the arguments to the resulting `Config` or error.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -104,7 +104,7 @@ fn timeouts_derive_from_heartbeat_and_election_flags() {
     assert_eq!(
         seconds.map(|timeout| timeout.as_secs()),
         [5, 7],
-        "too short is raised"
+        "a timeout below the minimum is raised"
     );
     assert_eq!(config.leader_loss_timeout(), Duration::from_secs(3));
     assert_eq!(config.min_lease_ttl(), 2);
@@ -470,7 +470,7 @@ fn initial_cluster_must_list_the_advertised_peer_urls() {
         "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: nonsense"
     );
     let cluster = config("--name=a --initial-cluster=b=http://b:1,a=http://a:1 --initial-advertise-peer-urls=http://a:1")
-        .check_bootstrap(|_| panic!("equal texts need no look-up"))
+        .check_bootstrap(|_| panic!("identical URLs need no DNS lookup"))
         .unwrap();
     assert_eq!(cluster.keys().collect::<Vec<_>>(), ["a", "b"]);
 }
@@ -547,7 +547,7 @@ fn log_outputs_of_all_kinds_are_understood() {
     assert_eq!(
         outputs("--log-outputs=stderr,/tmp/a,/dev/null"),
         [LogOutput::File("/dev/null".into())],
-        "it discards all"
+        "/dev/null overrides all other outputs"
     );
     assert_eq!(config("--log-outputs=/tmp/a").log.rotation, None);
     for line in ["/tmp/a", "stderr,/tmp/a", "stderr,stdout"] {

@@ -1,29 +1,31 @@
-//! Where traces of calls go, and of which.
+//! Configuration of OpenTelemetry distributed tracing.
 
 use super::settings::Settings;
 
-/// A collector of OpenTelemetry, and what it is told.
+/// The OpenTelemetry collector's address, and the trace attributes and sampling rate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tracing {
-    /// `--distributed-tracing-address`: host and port of the collector.
+    /// The collector's host and port (`--distributed-tracing-address`).
     pub address: String,
-    /// `--distributed-tracing-service-name`.
+    /// The service name to report (`--distributed-tracing-service-name`).
     pub service_name: String,
-    /// `--distributed-tracing-instance-id`; empty is none.
+    /// The instance ID to report (`--distributed-tracing-instance-id`), or empty for none.
     pub instance_id: String,
-    /// `--distributed-tracing-sampling-rate`: of how many calls out of a million, whose callers say nothing; 0 is none.
+    /// The number of requests to sample per million (`--distributed-tracing-sampling-rate`).
+    /// Applies only if the caller made no sampling decision.
     pub sampled_of_a_million: u32,
 }
 
 impl Tracing {
-    /// What the flags ask for; they were checked.
+    /// Reads the already validated tracing flags. Returns `None` if tracing is disabled.
     pub(super) fn new(settings: &Settings) -> Option<Self> {
         let rate = settings.signed("distributed-tracing-sampling-rate");
         settings.bool("enable-distributed-tracing").then(|| Self {
             address: settings.text("distributed-tracing-address"),
             service_name: settings.text("distributed-tracing-service-name"),
             instance_id: settings.text("distributed-tracing-instance-id"),
-            sampled_of_a_million: u32::try_from(rate).expect("it was checked"),
+            sampled_of_a_million: u32::try_from(rate)
+                .expect("`checks::check` validated the sampling rate"),
         })
     }
 }

@@ -1,16 +1,17 @@
-//! The URLs that flags take, and `--initial-cluster`, which names members by them.
+//! Parses `--initial-cluster`, and re-exports the URL type that flags use.
 //!
-//! What a URL is stands in the core, since the members' list holds URLs, too.
+//! The URL type is defined in the core, because the membership also stores URLs.
 
 use std::collections::BTreeMap;
 
 pub(super) use quorate_core::member::url::sort;
 pub use quorate_core::member::url::{Scheme, Url, texts};
 
-/// Reads `name=url,name=url`, where a name may repeat and collects its URLs.
+/// Parses `name=url,name=url` into sorted URLs by member name. A name repeats if the member has
+/// several URLs.
 ///
 /// # Errors
-/// With etcd's message for the first bad URL.
+/// Returns etcd's error message for the first invalid URL.
 pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, String> {
     let mut cluster = BTreeMap::<String, Vec<Url>>::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {

@@ -5,11 +5,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-/// etcd's mode: no other user can read a key.
+/// The same directory mode as etcd's, which keeps other users from reading the data.
 const MODE: u32 = 0o700;
 
-/// Creates `path` and its missing parents. With `syncs`, each new name is made durable. A directory
-/// that exists is left alone, so its parent may be read-only or unreadable.
+/// Creates `path` and its missing parents. With `fsync`, each new directory entry is made durable.
+/// An existing directory is left alone, so its parent may be read-only or unreadable.
 pub(super) fn create_all(path: &Path, fsync: bool) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Maps of files that are written no more, and what the system is told of how they are read.
+//! Read-only memory maps of immutable files, with `madvise` hints for prefetching and releasing
+//! pages.
 
 use std::fs::File;
 use std::io;
@@ -11,15 +12,17 @@ use quorate_core::disk::Content;
 use super::mappings::Mapping;
 use super::truncation;
 
-/// Only of a longer file, as no segment of the log is, a descriptor is kept to free it in steps: there may be hundreds.
+/// Only files larger than this keep a descriptor open for incremental truncation. This excludes WAL
+/// segments, of which there may be hundreds.
 const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 
-/// A file that is only read, wherever it lies: a backup, or the image of a member that does not run.
+/// A read-only memory map of a file at any path, such as a backup or a stopped member's checkpoint.
 #[derive(Clone, Debug)]
 pub struct Mapped {
-    /// There is no map of nothing.
+    /// `None` for an empty file, which cannot be mapped.
     map: Option<Arc<Mapping>>,
-    /// Dropped after the map, since a file that is mapped does not shrink.
+    /// Declared after the map so that it is dropped later, because a mapped file is never
+    /// truncated.
     _file: Option<Arc<GradualClose>>,
 }
 
@@ -41,7 +44,7 @@ impl AsRef<[u8]> for Mapped {
 }
 
 impl Mapped {
-    /// Maps all of it.
+    /// Maps the whole file.
     pub fn new(file: &File) -> io::Result<Self> {
         let map = match file.metadata()?.len() {
             0 => None,
@@ -50,7 +53,8 @@ impl Mapped {
         Ok(Self { map, _file: None })
     }
 
-    /// A map that may outlast the name of its file, whose space is then freed with it: in steps, if it is large.
+    /// Maps a file that may be unlinked while it is mapped. Dropping the last clone then frees the
+    /// disk space, incrementally if the file is large.
     pub(super) fn with_gradual_close(file: File) -> io::Result<Self> {
         let mapped = Self::new(&file)?;
         let is_large = mapped.as_ref().len() as u64 > SMALL_BYTES;
@@ -58,22 +62,23 @@ impl Mapped {
         Ok(Self { _file, ..mapped })
     }
 
-    /// Its content.
+    /// Returns the file's contents without copying them.
     pub fn bytes(&self) -> Bytes {
         Bytes::from_owner(self.clone())
     }
 
-    /// Gives back the memory of what was read; what is looked at again is read again.
+    /// Releases the resident pages of the map. They are faulted in again on the next access.
     pub fn release(&self) {
         if let Some(map) = &self.map {
-            // SAFETY: The map is shared and of a file that does not change: a page that was given back comes with the
-            // same bytes.
+            // SAFETY: The map is shared and its file does not change, so a released page is faulted
+            // in again with the same bytes.
             let released = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
-            drop(released); // It is only advice.
+            drop(released); // The call is only a hint.
         }
     }
 
-    /// Its content as the core takes it; `on_release` hears whenever that gives memory back.
+    /// Converts the map to the core's [`Content`]. `on_release` is called whenever the core
+    /// releases its pages.
     pub(super) fn into_content(self, on_release: impl Fn() + Send + Sync + 'static) -> Content {
         let released = self.clone();
         let release = move || {
@@ -83,13 +88,13 @@ impl Mapped {
         Content::new(self.bytes(), release).with_prefetch(move |part| self.prefetch(part))
     }
 
-    /// Has just this part read. For a page that it misses, the system would read all around it: half a megabyte or more.
+    /// Prefetches exactly `part`. A page fault would instead trigger read-ahead of 512 KiB or more.
     fn prefetch(&self, part: &[u8]) {
         if let Some(map) = &self.map
             && let Some(offset) = part.first().and_then(|first| map.element_offset(first))
         {
             let fetched = map.advise_range(Advice::WillNeed, offset, part.len());
-            drop(fetched); // It is only advice.
+            drop(fetched); // The call is only a hint.
         }
     }
 }
@@ -106,20 +111,21 @@ mod tests {
 
     use super::*;
 
-    /// With what it holds, which no file system compresses.
+    /// Returns a file of `length` incompressible bytes, and those bytes.
     fn random_file(length: usize) -> (NamedTempFile, Vec<u8>) {
         let mut bytes = vec![0; length];
         SmallRng::seed_from_u64(1).fill(&mut bytes[..]);
-        let mut file = NamedTempFile::new().expect("there is room");
-        file.write_all(&bytes).expect("there is room");
+        let mut file = NamedTempFile::new().unwrap();
+        file.write_all(&bytes).unwrap();
         (file, bytes)
     }
 
-    /// How many pages of a map are in the system's cache.
+    /// Returns how many pages of `map` are in the page cache.
     fn cached_pages(map: &[u8]) -> usize {
         let mut pages = vec![0_u8; map.len().div_ceil(4096)];
         let start = map.as_ptr().cast_mut().cast();
-        // SAFETY: The call writes a byte for each page of the map, and no page is shorter than was reckoned with.
+        // SAFETY: The call writes one byte per page of the map, and pages are at least 4096 bytes,
+        // so the buffer is large enough.
         let result = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
         assert_eq!(result, 0, "{}", io::Error::last_os_error());
         pages.iter().filter(|page| *page & 1 == 1).count()
@@ -129,9 +135,9 @@ mod tests {
     fn prefetch_does_not_read_ahead() {
         let (file, bytes) = random_file(4 << 20);
         let file = file.into_file();
-        file.sync_all().expect("it is a file");
-        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
-        let mapped = Mapped::new(&file).expect("it is a file");
+        file.sync_all().unwrap();
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        let mapped = Mapped::new(&file).unwrap();
         let content = mapped.into_content(|| {});
         let before = cached_pages(content.bytes());
         let part = &content.bytes()[2_000_000..2_015_000];
@@ -147,13 +153,13 @@ mod tests {
         let length = 10 * SMALL_BYTES;
         let (file, bytes) = random_file(length as usize);
         let (file, path) = file.into_parts();
-        // The one kind of descriptor that does not count as a reader.
+        // An `O_PATH` descriptor is the only kind that a file lease does not count as a reader.
         let mut options = File::options();
         let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
-        let probe = probe.expect("it is there");
-        let length_now = || probe.metadata().expect("it is open").len();
+        let probe = probe.unwrap();
+        let length_now = || probe.metadata().unwrap().len();
         let can_shrink = truncation::has_reliable_leases(&file);
-        let content = Mapped::with_gradual_close(file).expect("it is a file");
+        let content = Mapped::with_gradual_close(file).unwrap();
         let value = content.into_content(|| {}).bytes().slice(70_000..);
         drop(path);
         assert_eq!(length_now(), length);
@@ -161,7 +167,7 @@ mod tests {
         drop(value);
         let end = Instant::now() + Duration::from_secs(60);
         while can_shrink && length_now() > SMALL_BYTES {
-            assert!(Instant::now() < end, "it is as long as it was");
+            assert!(Instant::now() < end, "the file was not truncated");
             std::thread::sleep(Duration::from_millis(1));
         }
     }

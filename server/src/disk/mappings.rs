@@ -127,7 +127,7 @@ mod tests {
         while let Some(_slice) = slices.pop() {
             assert!(Claim::exclusive(&file).is_none());
         }
-        let truncation = Claim::exclusive(&file).expect("nothing maps it");
+        let truncation = Claim::exclusive(&file).unwrap();
         assert!(disk.map("file").is_err());
         drop(truncation);
         disk.map("file").unwrap();

@@ -1,14 +1,14 @@
-//! The real disk: files that are written with positional writes and read through memory maps.
+//! The real [`Disk`]: files are written with positional writes and read through memory maps.
 //!
-//! This module owns how [`Disk`]'s promises are kept on Linux, and that one process has a data directory to itself.
-//! It never knows what is in a file.
+//! This module implements the guarantees of [`Disk`] on Linux, and uses file locks to give one
+//! process exclusive use of a data directory. It never interprets file contents.
 //!
 //! ```text
-//! <data directory>      flock by MmapDisk            excludes a second quorate
-//!   member/snap/db      flock by MmapDisk, moved     excludes etcd, which waits for this lock before it looks at
-//!                       along when it is replaced    anything else
-//!   --wal-dir           flock by MmapDisk            excludes a second quorate
-//!   member/wal/*.wal    OFD lock by each open file   excludes etcd, which fails on this lock
+//! <data directory>    flock by MmapDisk            excludes a second quorate
+//!   member/snap/db    flock by MmapDisk, retaken   excludes etcd, which waits for this lock
+//!                     when the file is replaced    before it reads anything else
+//!   --wal-dir         flock by MmapDisk            excludes a second quorate
+//!   member/wal/*.wal  OFD lock by each open file   excludes etcd, which fails on this lock
 //! ```
 
 mod directories;
@@ -38,14 +38,14 @@ use crate::vitals::Activity;
 /// The file that etcd locks first.
 const DATABASE: &str = "member/snap/db";
 
-/// etcd's mode: no other user reads a key.
+/// The same file mode as etcd's, which keeps other users from reading the data.
 const FILE_MODE: u32 = 0o600;
 
-/// A data directory, held by this process. Clones are handles to the same one.
+/// A data directory that this process has locked. Clones share the directory and its locks.
 #[derive(Clone, Debug)]
 pub struct MmapDisk {
     locks: Arc<DirectoryLocks>,
-    /// Whether what is to survive a power cut is made to.
+    /// Whether files and directories are fsynced. False with `--unsafe-no-fsync`.
     fsync_enabled: bool,
     activity: Activity,
 }
@@ -53,7 +53,7 @@ pub struct MmapDisk {
 #[derive(Debug)]
 struct DirectoryLocks {
     root: PathBuf,
-    /// The lock on the directory itself; held until the last handle goes.
+    /// The lock on the data directory, held until the last clone of the disk is dropped.
     directory: File,
     /// The lock on the WAL directory, if that is a separate one.
     wal_directory: OnceLock<File>,
@@ -62,8 +62,8 @@ struct DirectoryLocks {
 }
 
 impl MmapDisk {
-    /// Takes possession of a data directory, which is made if it is not there. Fails with [`DiskErrorKind::Locked`]
-    /// while another quorate or an etcd has it.
+    /// Opens and locks a data directory, creating it if necessary. Fails with
+    /// [`DiskErrorKind::Locked`] if another quorate or etcd process is using it.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, DiskError> {
         let root = root.into();
         directories::create_all(&root, true)
@@ -91,7 +91,7 @@ impl MmapDisk {
         })
     }
 
-    /// The same directory, whose files and names are left to the operating system: a power cut may take all of them.
+    /// Disables fsync for files and directories, so a power loss can lose any of them.
     pub fn without_syncs(self) -> Self {
         Self {
             fsync_enabled: false,
@@ -99,12 +99,12 @@ impl MmapDisk {
         }
     }
 
-    /// The same directory, which notes there whenever it has done something.
+    /// Reports disk progress to `activity`, so that a slow startup can be told from a stuck one.
     pub fn with_activity(self, activity: Activity) -> Self {
         Self { activity, ..self }
     }
 
-    /// The directory.
+    /// Returns the path of the data directory.
     pub fn root(&self) -> &Path {
         &self.locks.root
     }
@@ -128,7 +128,7 @@ impl MmapDisk {
     fn full_path(&self, path: &str) -> PathBuf {
         debug_assert!(
             path.starts_with('/') || path.split('/').all(|part| part != ".."),
-            "{path} leads out of the data directory"
+            "{path} escapes the data directory"
         );
         if path.is_empty() {
             self.locks.root.clone()
@@ -137,7 +137,8 @@ impl MmapDisk {
         }
     }
 
-    /// Before a file becomes the database, takes etcd's lock on it; the old one's is given up afterwards.
+    /// Takes etcd's lock on a file that is about to be renamed to the database. The caller releases
+    /// the old database's lock after the rename.
     fn lock_new_database(&self, from: &str) -> Result<File, DiskError> {
         let file =
             open_to_lock(&self.full_path(from)).map_err(|error| failed("open", from, &error))?;
@@ -157,7 +158,7 @@ impl Disk for MmapDisk {
         };
         let mut names = Vec::new();
         for entry in entries {
-            // A name that is not UTF-8 is not one of ours.
+            // Skip names that are not UTF-8, because Quorate never creates them.
             names.extend(entry.map_err(failed)?.file_name().into_string().ok());
         }
         names.sort_unstable();
@@ -172,7 +173,7 @@ impl Disk for MmapDisk {
     fn create(&mut self, path: &str, length: u64) -> Result<MmapFile, DiskError> {
         let failed = |error: io::Error| failed("create", path, &error);
         let full_path = self.full_path(path);
-        // A new file in the old one's place, since the old one may be mapped.
+        // Unlink any existing file instead of truncating it, because it may still be mapped.
         match std::fs::remove_file(&full_path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
@@ -197,7 +198,7 @@ impl Disk for MmapDisk {
             .lock()
             .and_then(|()| file.extend(length).map_err(failed))
         {
-            // Not half a file in the way, least of all on a full disk. It matters little if this fails too.
+            // Remove the partial file on a best-effort basis, because it may be filling the disk.
             let _ = std::fs::remove_file(&full_path);
             return Err(error);
         }
@@ -227,7 +228,7 @@ impl Disk for MmapDisk {
     }
 
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
-        // Without the lock of a segment, which the log has.
+        // Bypass `open`, which would take the segment lock that the WAL already holds.
         let mapped = open_to_lock(&self.full_path(path)).and_then(Mapped::with_gradual_close);
         let mapped = mapped.map_err(|error| failed("map", path, &error))?;
         Ok(mapped.into_content(|| {}))
@@ -276,14 +277,16 @@ impl Disk for MmapDisk {
 #[derive(Debug)]
 pub struct MmapFile {
     file: File,
-    /// Relative to the data directory, as it was opened; for messages.
+    /// The path that the file was opened with, relative to the data directory. Used in error
+    /// messages.
     path: String,
-    /// What the file system says, kept so that asking is free.
+    /// The file's length in bytes, cached to avoid system calls.
     length: u64,
-    /// From here to the end nothing was written but zeros. No file has two handles that write.
+    /// The offset from which the file contains only zeros. This is reliable because no file is
+    /// written through two handles.
     zeros_from: u64,
     write_mode: WriteMode,
-    /// As those of the disk.
+    /// Whether `sync` calls fsync. Copied from the [`MmapDisk`].
     fsync_enabled: bool,
     activity: Activity,
 }
@@ -295,7 +298,7 @@ impl DiskFile for MmapFile {
 
     fn read(&self) -> Result<Bytes, DiskError> {
         if self.length == 0 {
-            return Ok(Bytes::new()); // There is no map of nothing.
+            return Ok(Bytes::new()); // An empty file cannot be mapped.
         }
         let map = Mapping::new(&self.file).map_err(|error| failed("map", &self.path, &error))?;
         Ok(Bytes::from_owner(map))
@@ -340,7 +343,7 @@ impl DiskFile for MmapFile {
 }
 
 impl MmapFile {
-    /// Makes the file longer with zeros.
+    /// Extends the file to `length` with zeros.
     fn extend(&mut self, length: u64) -> io::Result<()> {
         let zeros = self.length..length;
         self.write_mode.extend(&self.file, zeros, &self.activity)?;
@@ -358,7 +361,7 @@ impl MmapFile {
         Ok(())
     }
 
-    /// Takes etcd's lock on a segment of the log, which ends with the file.
+    /// Takes etcd's lock on the file if it is a WAL segment. Closing the file releases the lock.
     fn lock(&self) -> Result<(), DiskError> {
         // A new segment is created under a temporary name, and keeps its lock when it is renamed.
         if ![".wal", "/0.tmp", "/1.tmp"]
@@ -377,8 +380,8 @@ impl MmapFile {
     }
 }
 
-/// Opens a file for the sake of its lock. NFSv4 gives an exclusive one only with the right to write; a file that no
-/// user may write is locked as it is, since every other file system does that.
+/// Opens a file in order to lock it. NFSv4 grants an exclusive lock only on a writable descriptor.
+/// Other file systems do not require one, so a file without write permission is opened read-only.
 fn open_to_lock(path: &Path) -> io::Result<File> {
     match OpenOptions::new().read(true).write(true).open(path) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => File::open(path),
@@ -386,7 +389,7 @@ fn open_to_lock(path: &Path) -> io::Result<File> {
     }
 }
 
-/// `flock`, as etcd takes it on the database.
+/// Takes an exclusive `flock` without blocking. etcd uses the same kind of lock on the database.
 fn flock_exclusive(file: &File, path: &str) -> Result<(), DiskError> {
     match file.try_lock() {
         Ok(()) => Ok(()),
@@ -395,14 +398,16 @@ fn flock_exclusive(file: &File, path: &str) -> Result<(), DiskError> {
     }
 }
 
-/// An open-file-description lock, as etcd takes it on segments. It is independent of `flock`.
+/// Takes an open file description (OFD) lock, as etcd does on WAL segments. OFD locks are
+/// independent of `flock`.
 #[cfg(target_os = "linux")]
 fn lock_segment(file: &File) -> io::Result<()> {
-    // SAFETY: All zeros is a valid `flock`: it holds nothing but numbers.
+    // SAFETY: `flock` contains only integers, so all zeros is a valid value.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     lock.l_type = libc::F_WRLCK as libc::c_short;
     lock.l_whence = libc::SEEK_SET as libc::c_short;
-    // SAFETY: The descriptor is open as long as `file` is, and `lock` outlives the call, which only reads it.
+    // SAFETY: The descriptor is open as long as `file` is, and `lock` outlives the call, which only
+    // reads it.
     match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

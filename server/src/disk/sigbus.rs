@@ -1,19 +1,20 @@
-//! A mapped file that cannot be read any more ends the member with a line that names it.
+//! A `SIGBUS` handler that logs which memory-mapped file became unreadable before the process dies.
 //!
-//! If a device fails, or a file is cut under its map, no call returns an error: the thread that looks at the bytes gets
-//! `SIGBUS`, and the process would end without a word.
+//! If a device fails or a mapped file is truncated, no call returns an error. The thread that
+//! touches the page receives `SIGBUS`, which would otherwise kill the process without any message.
 
 use std::ffi::{c_int, c_void};
 
 use crate::log::lines;
 
-/// After so long the process ends without the line.
+/// If logging hangs for this long, `SIGALRM` kills the process.
 const LOG_TIMEOUT_SECONDS: u32 = 5;
 
-/// From now on.
+/// Installs the `SIGBUS` handler for the whole process.
 pub(crate) fn install_handler() {
     let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
-    // SAFETY: All zeros is a valid `sigaction`, with an empty mask. The handler has the signature that `SA_SIGINFO` asks for.
+    // SAFETY: All zeros is a valid `sigaction`, with an empty mask. The handler has the signature
+    // that `SA_SIGINFO` asks for.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler as usize;
@@ -22,14 +23,18 @@ pub(crate) fn install_handler() {
     }
 }
 
-/// A fault of a data file interrupts only the code that reads it, so that this may do what a panic does. Any other kind of
-/// `SIGBUS` may interrupt anything, and does what it would have done.
+/// Logs the file that caused the fault, then re-raises the signal with its default action.
+///
+/// A fault in a data file interrupts only the code that reads that file, so the handler may
+/// allocate and log as a panic would. Other kinds of `SIGBUS` can interrupt any code, and are
+/// re-raised without logging.
 extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
-    // SAFETY: The system passes a valid `siginfo_t`, which has an address with this code.
+    // SAFETY: The kernel passes a valid `siginfo_t`, and `si_addr` is set for `BUS_ADRERR`.
     let address = unsafe { ((*info).si_code == libc::BUS_ADRERR).then(|| (*info).si_addr()) };
     if let Some(address) = address {
-        // The program's own file is a map, too: its fault may come while the log is locked.
-        // SAFETY: It takes a number only.
+        // Set a timeout in case logging deadlocks: the executable is memory-mapped too, and can
+        // fault while the logger's lock is held.
+        // SAFETY: The call takes only an integer.
         unsafe { libc::alarm(LOG_TIMEOUT_SECONDS) };
         let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
         let maps = String::from_utf8_lossy(&maps);
@@ -37,14 +42,15 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_
         let error = format!("{file}: the storage device failed or the file was truncated (SIGBUS)");
         lines::fatal("cannot read a memory-mapped file; exiting", &error);
     }
-    // SAFETY: Both take numbers only. The signal arrives when this returns.
+    // SAFETY: Both calls take only integers. The signal is delivered when this handler returns.
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);
     }
 }
 
-/// By lines such as `7f00-7f10 r--s 00000000 fe:00 12   /path`.
+/// Returns the file that is mapped at `address`. `maps` is the text of `/proc/self/maps`, with
+/// lines such as `7f00-7f10 r--s 00000000 fe:00 12   /path`.
 fn file_at(maps: &str, address: usize) -> Option<&str> {
     maps.lines().find_map(|line| {
         let (start, end) = line.split_once(' ')?.0.split_once('-')?;

@@ -44,7 +44,8 @@ pub(super) fn wait(retries: u32) -> bool {
     true
 }
 
-/// `None` if the file system does not report its size, as some FUSE file systems do not.
+/// Returns the free space in bytes, or `None` if the file system does not report its size, as with
+/// some FUSE file systems.
 fn available(file: &File) -> Option<u64> {
     let system = rustix::fs::fstatvfs(file)
         .ok()

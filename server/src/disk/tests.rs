@@ -1,4 +1,4 @@
-//! What the real disk promises, on real files.
+//! Tests the guarantees of [`MmapDisk`] on real files.
 
 use quorate_core::boundary::Write;
 use quorate_core::checkpoint::bolt::MemoryFile;
@@ -83,7 +83,7 @@ fn truncate_extends_with_zeros_and_shortens() {
 #[test]
 fn without_syncs_never_calls_fsync() {
     let (directory, disk) = disk();
-    // Neither can be synced, so that asking shows.
+    // Neither target supports fsync, so any attempt to sync them fails.
     std::os::unix::fs::symlink("/dev/null", disk.root().join("file")).unwrap();
     std::os::unix::fs::symlink("/proc/self", disk.root().join("directory")).unwrap();
     let mut synced = disk.clone();
@@ -131,8 +131,8 @@ fn etcds_lock_on_the_database_is_respected_and_taken() {
     disk.rename("member/snap/new", DATABASE).unwrap();
     let database = disk.root().join(DATABASE);
     let etcd = File::open(&database).unwrap();
-    assert!(etcd.try_lock().is_err(), "taken with the rename");
-    // Replacing it moves the lock along.
+    assert!(etcd.try_lock().is_err(), "the rename must take the lock");
+    // Replacing the database locks the new file and unlocks the old one.
     disk.create("member/snap/new", 20).unwrap();
     disk.rename("member/snap/new", DATABASE).unwrap();
     assert!(File::open(&database).unwrap().try_lock().is_err());
@@ -164,13 +164,14 @@ fn every_file_that_is_locked_for_writing_is_open_for_writing() {
     assert_eq!(writable_locks(disk.root()), [DATABASE]);
 }
 
-/// The files below `root` that this process has locked for writing; each must be open for writing.
+/// Returns the files under `root` that this process has write-locked, and asserts that each is open
+/// for writing.
 #[cfg(target_os = "linux")]
 fn writable_locks(root: &Path) -> Vec<String> {
     let mut locked = Vec::new();
     for descriptor in std::fs::read_dir("/proc/self/fd").unwrap() {
         let descriptor = descriptor.unwrap();
-        // Those of tests that run beside this one come and go.
+        // Concurrent tests may close their descriptors at any time.
         let Ok(path) = std::fs::read_link(descriptor.path()) else {
             continue;
         };
@@ -269,7 +270,10 @@ fn released_map_keeps_its_contents() {
     let bytes = mapped.bytes();
     let before = resident_bytes(&path);
     assert!(bytes == content);
-    assert!(resident_bytes(&path) > before, "what is read takes memory");
+    assert!(
+        resident_bytes(&path) > before,
+        "reading must make pages resident"
+    );
     mapped.release();
     assert_eq!(resident_bytes(&path), 0);
     assert!(bytes == content);
@@ -297,7 +301,7 @@ fn content_that_is_read_once_takes_little_memory() {
     assert!((1_000_000..20_000_000).contains(&peak), "{peak} bytes");
 }
 
-/// What maps of a file take of this process's memory.
+/// Returns the resident bytes of this process's maps of `path`.
 fn resident_bytes(path: &Path) -> u64 {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let mut lines = maps.lines();
@@ -313,7 +317,7 @@ fn resident_bytes(path: &Path) -> u64 {
     bytes
 }
 
-/// Lets a restore end, or not.
+/// Allows a restore to finish, or aborts it at the last step.
 struct FixedVerdict(bool);
 
 impl RestoreObserver for FixedVerdict {
@@ -354,14 +358,14 @@ fn aborted_restore_leaves_no_wal() {
 
 /// Resident bytes of this process's maps of files below `directory`.
 fn mapped_bytes(directory: &Path) -> u64 {
-    let maps = std::fs::read_to_string("/proc/self/smaps").expect("Linux tells");
-    let directory = directory.to_str().expect("a plain name");
+    let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+    let directory = directory.to_str().unwrap();
     let mut is_below = false;
     let mut kibibytes = 0;
     for line in maps.lines() {
         if let Some(resident) = line.strip_prefix("Rss:").filter(|_| is_below) {
             let number = resident.trim().trim_end_matches(" kB").parse::<u64>();
-            kibibytes += number.expect("a number");
+            kibibytes += number.unwrap();
         } else if line.starts_with(|first: char| first.is_ascii_hexdigit()) && line.contains('-') {
             is_below = line.contains(directory);
         }
@@ -405,17 +409,20 @@ fn recovered_wal_pages_are_released_after_the_next_batch() {
     replica.close().unwrap();
 
     let (Opened::Begun(mut found) | Opened::Ready(mut found)) = open() else {
-        panic!("there is a log")
+        panic!("the directory contains a WAL")
     };
     let read = |entries: &[Entry]| entries[0].data.as_ref().unwrap().iter().all(|it| *it == 7);
     assert!(read(&found.log.entries));
     assert!(mapped_bytes(directory.path()) >= PAYLOAD_BYTES as u64);
     append(&mut found.replica, 2);
     assert_eq!(mapped_bytes(directory.path()), 0);
-    assert!(read(&found.log.entries), "it is read again when needed");
+    assert!(
+        read(&found.log.entries),
+        "released pages must be readable again"
+    );
 }
 
-/// The store of a member that has begun with one long value in its image.
+/// Writes a checkpoint that contains one large value, and returns the store recovered from it.
 fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::View {
     let mut store = quorate_core::mvcc::Store::new();
     store.begin().put(b"key", value, quorate_core::LeaseId(0));
@@ -452,7 +459,7 @@ fn corrupt_file_backed_value_panics() {
     view.get(b"key");
 }
 
-/// The test runs itself as the member that is to end.
+/// The test re-executes itself in a child process, which plays the member that receives SIGBUS.
 #[test]
 #[cfg(target_os = "linux")]
 fn truncated_mapped_file_is_named_in_the_fatal_log() {
@@ -470,7 +477,7 @@ fn truncated_mapped_file_is_named_in_the_fatal_log() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().canonicalize().unwrap().join("a member");
     let member = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--nocapture", "a_borrowed_value_that_is_missing"])
+        .args(["--nocapture", "truncated_mapped_file_is_named"])
         .env(DIRECTORY, &data)
         .current_dir(directory.path())
         .output()

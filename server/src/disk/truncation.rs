@@ -1,7 +1,7 @@
-//! A large file that nobody needs any more goes a little at a time.
+//! Incremental truncation of large unlinked files.
 //!
-//! A file system may tell the device of each block that is free. Told of a gigabyte at once, a device does nothing else for a
-//! tenth of a second, and every sync of the log waits for it.
+//! A file system may send the device a discard for every freed block. Discarding a gigabyte at once
+//! stalls the device for about 100 ms, which delays every WAL sync.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -13,15 +13,16 @@ use tracing::debug;
 
 use super::mappings::Claim;
 
-/// A device has done with so much in some two milliseconds.
+/// The bytes freed per step. A device discards this much in about 2 ms.
 const STEP_BYTES: u64 = if cfg!(test) { 4096 } else { 16 << 20 };
 
-/// Closes a file that has lost its name, on a thread of its own.
+/// Truncates and closes an unlinked file on a new thread.
 pub(super) fn close_gradually(file: File) {
-    // Who waits for its lock hears at once that there is another file. Closing it would do as well.
+    // Unlock first, so that a process waiting for the lock need not wait for the truncation to find
+    // that the file was replaced. Closing the file also unlocks it, so errors are ignored.
     let _ = file.unlock();
     let builder = thread::Builder::new().name("closing".to_owned());
-    // Without the thread it goes at once.
+    // If the thread cannot start, the file is closed and freed all at once.
     if let Err(error) = builder.spawn(move || truncate_gradually(&file)) {
         debug!(
             %error,
@@ -30,7 +31,8 @@ pub(super) fn close_gradually(file: File) {
     }
 }
 
-/// Makes it short, with rests that are as long as the work, unless anybody else can still see it.
+/// Truncates the file in steps, pausing after each step for as long as it took. Does nothing if the
+/// file still has a link, another descriptor or a mapping.
 pub(super) fn truncate_gradually(file: &File) {
     let Ok(metadata) = file.metadata() else {
         return;
@@ -70,16 +72,19 @@ pub(super) fn has_reliable_leases(_: &File) -> bool {
     false
 }
 
-/// Whether no other descriptor and no map of it exists, in any process: the system gives a lease on nothing else.
+/// Returns whether no process has another descriptor or mapping of the file. The kernel grants a
+/// write lease only in that case.
 #[cfg(target_os = "linux")]
 fn is_only_user(file: &File) -> bool {
-    /// Missing in libc for most targets, and the same for all that this program is made for.
+    /// The libc crate lacks this constant on most targets. Its value is the same on all supported
+    /// ones.
     const F_SETSIG: libc::c_int = 10;
     let set = |command: libc::c_int, value: libc::c_int| {
-        // SAFETY: The descriptor is open as long as `file` is; the call takes numbers only.
+        // SAFETY: The descriptor is open as long as `file` is, and the call takes only integers.
         unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 }
     };
-    // Who opens it just now has a signal sent here: one that does nothing.
+    // Opening the file while the lease is held signals this process. Use SIGURG, which is ignored
+    // by default.
     set(F_SETSIG, libc::SIGURG)
         && set(libc::F_SETLEASE, libc::F_WRLCK)
         && set(libc::F_SETLEASE, libc::F_UNLCK)
@@ -98,38 +103,40 @@ mod tests {
 
     const LENGTH: u64 = 10 * STEP_BYTES;
 
-    /// A file that `keep` does something with before it loses its name, and how long it is after that.
+    /// Creates a file, passes its path to `keep`, then unlinks it and tries to truncate it. Returns
+    /// the final length and the result of `keep`.
     fn length_after<T>(keep: impl FnOnce(&std::path::Path) -> T) -> (u64, T) {
-        let directory = tempfile::tempdir().expect("there is room");
+        let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
-        std::fs::write(&path, vec![7; LENGTH as usize]).expect("there is room");
+        std::fs::write(&path, vec![7; LENGTH as usize]).unwrap();
         let open = File::options().read(true).write(true).open(&path);
-        let file = open.expect("it is there");
+        let file = open.unwrap();
         let kept = keep(&path);
-        std::fs::remove_file(&path).expect("it is there");
+        std::fs::remove_file(&path).unwrap();
         truncate_gradually(&file);
-        (file.metadata().expect("it is open").len(), kept)
+        (file.metadata().unwrap().len(), kept)
     }
 
     #[test]
     fn unreferenced_file_is_truncated_in_steps() {
-        let can_shrink = has_reliable_leases(&tempfile::tempfile().expect("there is room"));
+        let can_shrink = has_reliable_leases(&tempfile::tempfile().unwrap());
         let expected = if can_shrink { STEP_BYTES } else { LENGTH };
         assert_eq!(length_after(|_| ()).0, expected);
     }
 
     #[test]
     fn open_linked_or_mapped_file_is_not_truncated() {
-        let opened = length_after(|path| File::open(path).expect("it is there"));
+        let opened = length_after(|path| File::open(path).unwrap());
         assert_eq!(opened.0, LENGTH);
         let linked = length_after(|path| {
-            std::fs::hard_link(path, path.with_extension("link")).expect("it can be linked");
+            std::fs::hard_link(path, path.with_extension("link")).unwrap();
         });
         assert_eq!(linked.0, LENGTH);
         let mapped = length_after(|path| {
-            let file = File::open(path).expect("it is there");
-            // SAFETY: nobody changes the file: that is what is tested.
-            unsafe { Mmap::map(&file) }.expect("it can be mapped")
+            let file = File::open(path).unwrap();
+            // SAFETY: The file is not modified while it is mapped, which is the property under
+            // test.
+            unsafe { Mmap::map(&file) }.unwrap()
         });
         assert_eq!(mapped.0, LENGTH);
         assert!(mapped.1.iter().all(|byte| *byte == 7));

@@ -1,10 +1,11 @@
-//! The zeros at the end of a file, which the log is going to write over.
+//! Preallocation: zero-fills the end of a file that the WAL will later overwrite.
 //!
-//! They are really written, not just allocated: a write into allocated but unwritten blocks changes metadata, and its sync
-//! then costs a journal commit. It also means that a full disk is found when a file is made.
+//! The zeros are written, not just allocated. Writing to an allocated but unwritten block changes
+//! metadata, so the following sync would cost a journal commit. Zero-filling also detects a full
+//! disk when the file is created.
 //!
-//! Neither holds where every write goes to a new place, as on btrfs. There the zeros are a hole, since a file that was
-//! ever allocated is never compressed.
+//! Neither benefit applies on a copy-on-write file system such as btrfs. There the file is extended
+//! with a hole instead, because btrfs never compresses a file that has been preallocated.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -13,13 +14,13 @@ use std::os::unix::fs::FileExt;
 
 use crate::vitals::Activity;
 
-/// How much is zeroed at once.
+/// The buffer for zero-filling. Its length is the size of each write.
 const ZEROS: &[u8] = &[0; 256 * 1024];
 
-/// What the system reads of a file before it changes a part of it.
+/// The unit that the kernel must read from disk before it can apply a partial write.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Where the file system puts what is written over a file's bytes.
+/// Whether the file system overwrites a file's blocks in place or copies them on write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteMode {
     InPlace,
@@ -27,7 +28,7 @@ pub(super) enum WriteMode {
 }
 
 impl WriteMode {
-    /// In place, unless it is known to be otherwise.
+    /// Returns `CopyOnWrite` for a btrfs file without the `NOCOW` flag, and `InPlace` otherwise.
     #[cfg(target_os = "linux")]
     pub(super) fn detect(file: &File) -> Self {
         use rustix::fs::{IFlags, fstatfs, ioctl_getflags};
@@ -41,11 +42,11 @@ impl WriteMode {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn of(_: &File) -> Self {
+    pub(super) fn detect(_: &File) -> Self {
         Self::InPlace
     }
 
-    /// Makes a file longer by zeros, from its end on.
+    /// Extends the file with zeros over the range `zeros`, which must start at the end of the file.
     pub(super) fn extend(
         self,
         file: &File,
@@ -65,8 +66,11 @@ impl WriteMode {
     }
 }
 
-/// Writes bytes, and with them the rest of their last block if that is known to be among the `zeros`. Where memory is
-/// short the system has forgotten them, and would read them back while every put waits.
+/// Writes `bytes` at `offset`, padded with zeros to the next block boundary if the padding lies
+/// within the known range of `zeros`.
+///
+/// Padding avoids a read-modify-write. Under memory pressure the block may have left the page
+/// cache, and every put would wait while the kernel reads it back.
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8], zeros: Range<u64>) -> io::Result<()> {
     let padding = padding_bytes(offset + bytes.len() as u64, zeros);
     let mut written = 0;
@@ -88,7 +92,8 @@ fn padding_bytes(end: u64, zeros: Range<u64>) -> usize {
     0
 }
 
-/// Reserves blocks, so that a file is in few pieces and a full disk is found before anything is written.
+/// Reserves blocks with `fallocate`, to limit fragmentation and to detect a full disk before
+/// writing.
 #[cfg(target_os = "linux")]
 fn allocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     use rustix::fs::{FallocateFlags, fallocate};
@@ -97,7 +102,7 @@ fn allocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), offset, bytes)) {
-        // Not every file system can; writing the zeros reserves them just as well.
+        // Not every file system supports `fallocate`. Writing the zeros also reserves the blocks.
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -125,10 +130,10 @@ mod tests {
 
     #[test]
     fn copy_on_write_files_are_extended_sparsely() {
-        let file = tempfile::tempfile().expect("there is room");
+        let file = tempfile::tempfile().unwrap();
         let extended = WriteMode::CopyOnWrite.extend(&file, 0..1 << 20, &Activity::default());
-        extended.expect("there is room");
-        let metadata = file.metadata().expect("it is open");
+        extended.unwrap();
+        let metadata = file.metadata().unwrap();
         assert_eq!(metadata.len(), 1 << 20);
         assert!(metadata.blocks() * 512 < BLOCK_BYTES);
     }

@@ -1,25 +1,26 @@
-//! Proposals wait for each other while many are under way.
+//! Proposal batching: holds new proposals briefly while many others are in flight.
 //!
-//! A round of replication costs every member a write, a sync, two messages and the wake-ups between them, whether it carries
-//! one entry or a hundred. The threads of consensus go before those of clients, so that under load they would begin a round
-//! for every handful of proposals, and take the processor from the next ones.
+//! A replication round costs every member a write, an fsync, two messages and several wakeups,
+//! whether it carries one entry or a hundred. The consensus and WAL threads have priority over the
+//! IO threads. Without batching, they would start a round for every few proposals under load, and
+//! take CPU time from the threads that decode the next ones.
 
 use std::time::Duration;
 
 use quorate_core::boundary::{Input, Request};
 use quorate_core::types::Time;
 
-/// With fewer proposals under way none waits.
+/// Proposals are held only while at least this many are in flight.
 const IN_FLIGHT_MIN: usize = 32;
 
-/// None waits for longer.
+/// The longest time for which a proposal is held.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// The proposals that the node has not been given yet.
+/// Holds proposals back from the node until they form a large enough batch.
 #[derive(Debug)]
 pub(super) struct ProposalBatcher {
     held: Vec<Input>,
-    /// When they go at the latest.
+    /// The deadline for releasing the held proposals, or `Time::NEVER` if there are none.
     due: Time,
 }
 
@@ -35,7 +36,11 @@ impl ProposalBatcher {
         self.due
     }
 
-    /// Takes the proposals out of these inputs, or adds those that have waited: once they are half as many as are under way.
+    /// Either moves the proposals out of `inputs` to hold them, or prepends all held proposals to
+    /// `inputs`.
+    ///
+    /// Held proposals are released when they number half of `in_flight`, when the load drops, at
+    /// their deadline, or when an input must not overtake them.
     pub(super) fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
         let is_busy = in_flight >= IN_FLIGHT_MIN;
         if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {
@@ -65,7 +70,8 @@ fn is_proposal(input: &Input) -> bool {
     matches!(as_request(input), Some(Request::Propose(_)))
 }
 
-/// Whether this is not to overtake proposals, as a change of the leader or the members is not.
+/// Returns whether `input` must not overtake held proposals, such as a leadership transfer or a
+/// membership change.
 fn must_follow_proposals(input: &Input) -> bool {
     use Request::{LeaseRenew, Propose, ReadIndex};
     as_request(input).is_some_and(|it| !matches!(it, Propose(_) | ReadIndex | LeaseRenew(_)))
@@ -89,7 +95,7 @@ mod tests {
         tickets.map(propose).collect()
     }
 
-    /// The tickets that go on.
+    /// Passes `inputs` through the batcher and returns the tickets that it lets through.
     fn hold_or_release(
         batcher: &mut ProposalBatcher,
         now: Time,
@@ -99,12 +105,12 @@ mod tests {
         batcher.hold_or_release(now, in_flight, &mut inputs);
         let ticket = |input| match input {
             Input::Request { ticket, .. } => ticket.0,
-            _ => unreachable!("only requests are sifted here"),
+            _ => unreachable!("the tests use only requests"),
         };
         inputs.into_iter().map(ticket).collect()
     }
 
-    /// One that holds ticket 0 since time 0.
+    /// Returns a batcher that has held ticket 0 since time 0.
     fn batcher_with_held_proposal() -> ProposalBatcher {
         let mut batcher = ProposalBatcher::new();
         assert!(hold_or_release(&mut batcher, Time(0), MANY, proposals(0..1)).is_empty());

@@ -1,4 +1,5 @@
-//! The checkpoint thread: writes images while everything else goes on, and sends the newest one to followers.
+//! The checkpoint thread: writes checkpoints in the background and sends the latest one to
+//! followers as a snapshot.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,16 +18,17 @@ use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::{CheckpointInfo, ServerState};
 
-/// What the thread is asked for, in order: what is sent is the image that was written last.
+/// A job for the checkpoint thread. Jobs run in order, so `Send` uses the most recently written
+/// checkpoint.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// Write an image.
+    /// Write a checkpoint.
     Write(Box<Job>),
-    /// Send the image that is there; then `Input::SnapshotSent`.
+    /// Send the current checkpoint as a snapshot, then report `Input::SnapshotSent` to the node.
     Send {
-        /// The receiver.
+        /// The follower that receives the snapshot.
         to: MemberId,
-        /// What raft says with it.
+        /// The Raft snapshot message that accompanies the file.
         message: Box<Message>,
     },
 }
@@ -34,13 +36,13 @@ pub(crate) enum Work {
 /// The state of the checkpoint thread.
 #[derive(Debug)]
 pub(crate) struct Checkpointer<D> {
-    /// Where images go.
+    /// The disk that checkpoints are written to.
     pub(crate) disk: IncrementalSyncDisk<D>,
-    /// Told of each image.
+    /// The node's inbox, which receives the result of each job.
     pub(crate) inbox: Arc<Queue<Input>>,
-    /// Shows the newest one.
+    /// The shared state, in which the latest checkpoint's size and hash are published.
     pub(crate) state: Arc<ServerState>,
-    /// Sends it.
+    /// The peer transport, which sends snapshots.
     pub(crate) transport: Arc<Transport>,
 }
 
@@ -62,7 +64,8 @@ impl<D: SharedDisk> Worker for Checkpointer<D> {
 }
 
 impl<D: SharedDisk> Checkpointer<D> {
-    /// Opens the image and lets the peer thread send it: a later checkpoint takes its name, not its content.
+    /// Opens the checkpoint and passes it to the peer thread for sending. A later checkpoint
+    /// replaces the file by renaming, so it does not affect the transfer.
     fn send(&mut self, to: MemberId, mut message: Message) {
         let (inbox, state) = (Arc::clone(&self.inbox), Arc::clone(&self.state));
         let link = self.state.metrics.peer(to);

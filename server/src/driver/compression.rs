@@ -1,4 +1,5 @@
-//! The packing thread: makes the store smaller, a chunk at a time, when the processor is free.
+//! The compression thread: reduces the store's memory in the background, one chunk at a time, by
+//! compressing values and offloading them to files.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -10,10 +11,12 @@ use quorate_core::wal;
 use crate::host::{SharedDisk, Worker};
 use crate::priority::ThreadPriority;
 
-/// From one look to the next: at the files, and at the store when there was nothing to pack.
+/// The interval between scans for files that can back values, and the delay after a step that found
+/// no work.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The state of the packing thread. Its queue stays empty.
+/// The state of the compression thread. It is driven only by its deadline, so its queue stays
+/// empty.
 #[derive(Debug)]
 pub(crate) struct CompressionWorker<D> {
     compressor: Compressor,
@@ -26,7 +29,8 @@ impl<D: SharedDisk> CompressionWorker<D> {
     pub(crate) fn new(view: &View, disk: D, wal: wal::Options) -> Self {
         let mut compressor = view.compressor();
         let mut offloader = Offloader::new(view, disk, wal);
-        // Simulated members hold little, all of which is to be packed or lent at some time.
+        // Simulated members hold little data, so lower the thresholds to exercise both compression
+        // and offloading.
         if cfg!(madsim) {
             (compressor, offloader) = (compressor.eager_skipping_half(), offloader.eager());
         }

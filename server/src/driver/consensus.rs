@@ -1,13 +1,14 @@
-//! The consensus thread: the owner of the `Node`.
+//! The consensus thread: owns the `Node`, feeds it batches of inputs and routes its outputs.
 //!
 //! ```text
-//!   inbox (all that waits) ──► node.handle × n ──► node.flush ──► publish the status ──► route
-//!                                                                                         │
-//!        writes ► log writer    sends ► peers    answers ► the thread that asked (one batch, one wake-up each)
+//! inbox ─► node.handle × n ─► node.flush ─► publish status ─► route ─┬► writes: WAL thread
+//!                                                                    ├► messages: peers
+//!                                                                    └► replies: event loops
 //! ```
 //!
-//! It never touches a file or a socket, and never waits for anything but its inbox (`host` does that for it). While it sleeps,
-//! the thread that brings a short batch does all of this in its place (`queue`).
+//! Each destination receives one batch and at most one wakeup. The thread never touches a file or a
+//! socket, and blocks only on its inbox (in `host`). While it sleeps, another thread may run a
+//! cheap batch inline (see `queue`).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,21 +35,22 @@ use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// So many entries are applied in about the time that it takes to wake a thread. More are left to the consensus thread, while
-/// log and peers go on with the next ones.
+/// The most entries that another thread applies inline. Applying this many takes about as long as
+/// waking a thread. Larger batches go to the consensus thread, so that the WAL and peer threads can
+/// continue in parallel.
 const INLINE_ENTRIES_MAX: u64 = 16;
 
-/// Everything that the consensus thread hands its outputs to.
+/// The destinations of the node's outputs.
 #[derive(Debug)]
 pub(crate) struct OutputSinks {
-    /// One mailbox an asking thread, by the slot of its tickets.
+    /// The mailboxes of the event loops, indexed by ticket slot.
     pub(crate) mailboxes: Vec<Arc<Mailbox>>,
     pub(crate) wal: Arc<Queue<replica::Work>>,
     pub(crate) checkpoints: Arc<Queue<checkpointer::Work>>,
     pub(crate) peers: PeerOutbox,
-    /// Asks members for the hashes of their data.
+    /// Asks the peer thread to fetch KV hashes for a corruption check.
     pub(crate) hash_queries: tokio::sync::mpsc::UnboundedSender<HashQuery>,
-    /// Told once, when the node itself wants to end.
+    /// Reports to the main thread why the node has stopped itself.
     pub(crate) stop: tokio::sync::mpsc::UnboundedSender<String>,
 }
 
@@ -60,11 +62,11 @@ pub(crate) struct Consensus {
     state: Arc<ServerState>,
     sinks: OutputSinks,
     batcher: ProposalBatcher,
-    /// Answers of this batch by slot, each list reused.
+    /// The replies of the current batch, indexed by ticket slot. The vectors are reused.
     replies: Vec<Vec<Reply>>,
-    /// Work of this batch for the log writer.
+    /// The current batch's work for the WAL thread.
     wal_work: Vec<replica::Work>,
-    /// What the node said to this batch, reused.
+    /// A reusable buffer for the node's outputs.
     outputs: Vec<Output>,
     store_advanced: bool,
     published: Status,
@@ -100,7 +102,8 @@ impl Worker for Consensus {
         if is_timer_due || !inputs.is_empty() {
             self.step(now, is_timer_due, inputs);
         }
-        // Those that were answered now need not be waited for.
+        // The step may have completed enough in-flight proposals to release the ones held for
+        // batching.
         self.batch_proposals(now, inputs);
         if !inputs.is_empty() {
             self.step(now, false, inputs);
@@ -123,7 +126,7 @@ impl Consensus {
     ) -> Self {
         assert!(
             sinks.mailboxes.len().is_power_of_two(),
-            "tickets are dealt by a mask"
+            "the number of ticket slots must be a power of two"
         );
         let replies = sinks.mailboxes.iter().map(|_| Vec::new()).collect();
         let published = node.status();
@@ -143,7 +146,8 @@ impl Consensus {
     }
 
     fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        // A single member has no rounds, and its log gathers by itself.
+        // A single member has no replication rounds, and the WAL's group commit already batches its
+        // writes.
         let in_flight = match self.published.members.len() {
             1 => 0,
             _ => self.published.proposals_pending,
@@ -151,9 +155,9 @@ impl Consensus {
         self.batcher.hold_or_release(now, in_flight, inputs);
     }
 
-    /// Gives the node a batch, and passes on what comes of it.
+    /// Passes a batch of inputs to the node and routes the resulting outputs.
     fn step(&mut self, now: Time, is_timer_due: bool, inputs: &mut Vec<Input>) {
-        // First the timer: inputs without end must not keep it from running.
+        // Handle the timer first, so that a continuous stream of inputs cannot starve it.
         if is_timer_due {
             self.node.handle(now, Input::Wake);
         }
@@ -172,7 +176,8 @@ impl Consensus {
         self.flush_outputs();
     }
 
-    /// A client that sees in the status that a login is applied must find its token.
+    /// Applies auth token changes and removes them from `outputs`. This must precede publishing the
+    /// status, so that a token is valid once a client sees that its login was applied.
     fn apply_token_changes(&self, outputs: &mut Vec<Output>) {
         outputs.retain_mut(|output| match output {
             Output::Token(change) => {
@@ -183,7 +188,7 @@ impl Consensus {
         });
     }
 
-    /// Shows the new status before any answer of this batch leaves.
+    /// Publishes the node's status. This must happen before any reply of the batch is delivered.
     fn publish(&mut self) {
         let status = self.node.status();
         if status != self.published {
@@ -196,7 +201,7 @@ impl Consensus {
         }
     }
 
-    /// Passes on what the node has measured of this batch.
+    /// Records the node's measurements for this batch in metrics and in the log.
     fn record_metrics(&mut self) {
         let (work, slow) = (&self.state.metrics.work, self.state.limits.slow_apply);
         for applied in self.node.take_applied() {
@@ -252,24 +257,25 @@ impl Consensus {
                     revision,
                     peers,
                 };
-                // The peer thread ends before this one; then nothing is compared any more.
+                // The send fails during shutdown, because the peer thread exits before this one.
                 let _ = self.sinks.hash_queries.send(query);
             }
             Output::Compared(findings) => {
                 corruption_check::log_findings(self.state.member, &findings)
             }
             Output::StoreAdvanced => self.store_advanced = true,
-            Output::Token(_) => unreachable!("taken up before"),
+            Output::Token(_) => unreachable!("token changes are removed before routing"),
             Output::Peers(peers) => self.sinks.peers.update(peers),
             Output::Stop(reason) => {
                 error!(reason = %reason, "stopping the member");
-                // The main thread may be gone already: then the process is ending anyway.
+                // The send fails only if the main thread is gone, in which case the process is
+                // already exiting.
                 let _ = self.sinks.stop.send(reason);
             }
         }
     }
 
-    /// Wakes the threads that this batch is for.
+    /// Delivers the buffered outputs to the WAL thread, the peers and the event loops.
     fn flush_outputs(&mut self) {
         self.sinks.wal.append(&mut self.wal_work);
         self.sinks.peers.flush();
@@ -280,8 +286,8 @@ impl Consensus {
     }
 }
 
-/// Whether these inputs cost a node little that has so many entries still to apply. Requests lead to no applying by
-/// themselves, so that threads of clients never do that.
+/// Returns whether `inputs` are cheap enough to run inline, given `unapplied` entries in the Raft
+/// log. A request never causes entries to be applied directly, so IO threads never apply any.
 fn are_cheap(inputs: &[Input], mut unapplied: u64) -> bool {
     inputs.iter().all(|input| match input {
         Input::Request { request, .. } => matches!(
@@ -306,7 +312,7 @@ fn log_leader(before: &Status, after: &Status) {
     info!(term = after.term.0, before = %id(before), leader = %id(after), "raft leader changed");
 }
 
-/// The lines that operators wait for when they change the cluster's version.
+/// Logs the cluster version changes that operators wait for during an upgrade or downgrade.
 fn log_versions(before: &Status, after: &Status) {
     if before.cluster_version != after.cluster_version {
         let from = before.cluster_version.as_deref().unwrap_or_default();
@@ -318,7 +324,8 @@ fn log_versions(before: &Status, after: &Status) {
         };
         info!(from, to, "{message}");
     }
-    // One to the version of this server ends when all members have it; one to an earlier version, when it is cancelled.
+    // A downgrade to this server's version ends when all members run it, which is logged. A
+    // downgrade to an earlier version can end here only by being canceled.
     let target = |status: &Status| {
         let downgrade = status.downgrade.as_ref().filter(|it| it.enabled)?;
         major_minor(&downgrade.target_version)
@@ -379,7 +386,7 @@ mod tests {
         ));
         assert!(are_cheap(&[append(1), append(1)], INLINE_ENTRIES_MAX - 2));
         assert!(!are_cheap(&[append(1), append(1)], INLINE_ENTRIES_MAX - 1));
-        // A transport may say so while it holds its locks.
+        // The transport may report this while holding its locks, so it must never run inline.
         assert!(!are_cheap(&[Input::Unreachable(MemberId(2))], 0));
     }
 }

@@ -1,7 +1,7 @@
-//! A disk for work in the background: checkpoints, and segments that are filled with zeros ahead of use.
+//! A disk wrapper that fsyncs incrementally, for checkpoints, snapshots and segment preallocation.
 //!
-//! Hundreds of megabytes that reach the device at once hold up every sync of the log behind them. So what is written
-//! through this disk becomes durable in small steps. It never changes what is written.
+//! Flushing hundreds of megabytes at once would delay every WAL sync that queues behind it. This
+//! wrapper syncs after each small step instead. It never changes the data that is written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,20 +12,21 @@ use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
 use crate::metrics::Metrics;
 
-/// Bytes of a step: a millisecond or a few of a usual device.
+/// The bytes written between two syncs. A typical device flushes this much in a few milliseconds at
+/// most.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// A disk that is written in steps.
+/// Wraps a disk so that its files are synced after every [`STEP_BYTES`] written.
 #[derive(Clone, Debug)]
 pub(crate) struct IncrementalSyncDisk<D> {
     disk: D,
-    /// Told how long each step took.
+    /// Records the duration of each sync, if set.
     metrics: Option<Arc<Metrics>>,
-    /// Ends the work on all of its files at their next step.
+    /// Once set, writes to any of this disk's files fail at their next step.
     pub(crate) cancel: CancelFlag,
 }
 
-/// Tells long work that nobody waits for it any more.
+/// A shared flag that cancels long-running disk work.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CancelFlag(Arc<AtomicBool>);
 
@@ -39,11 +40,11 @@ impl CancelFlag {
     }
 }
 
-/// A file of it.
+/// A file that is synced after every [`STEP_BYTES`] written.
 #[derive(Debug)]
 pub(crate) struct IncrementalSyncFile<F> {
     file: F,
-    /// Bytes written since the last step.
+    /// The bytes written since the last sync.
     unsynced_bytes: u64,
     path: String,
     cancel: CancelFlag,
@@ -59,7 +60,8 @@ impl<D> IncrementalSyncDisk<D> {
         }
     }
 
-    /// A disk for images, whose steps are what etcd calls commits of its backend: little is written, and then durable.
+    /// Wraps a disk for checkpoints. Each sync is reported as a backend commit, etcd's closest
+    /// equivalent: a small write followed by an fsync.
     pub(crate) fn with_metrics(disk: D, metrics: Arc<Metrics>) -> Self {
         let metrics = Some(metrics);
         Self {
@@ -80,14 +82,14 @@ impl<D> IncrementalSyncDisk<D> {
 }
 
 impl<F> IncrementalSyncFile<F> {
-    /// The file as the disk below knows it.
+    /// Returns the wrapped file.
     pub(crate) fn into_inner(self) -> F {
         self.file
     }
 }
 
 impl<F: DiskFile> IncrementalSyncFile<F> {
-    /// Counts what was written; ends the step when it is large enough.
+    /// Counts written bytes. After a full step, syncs the file, or fails if the work was canceled.
     fn on_written(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.unsynced_bytes += bytes;
         if self.unsynced_bytes >= STEP_BYTES {
@@ -120,7 +122,7 @@ impl<D: Disk> Disk for IncrementalSyncDisk<D> {
         let file = self.disk.create(path, 0)?;
         let mut file = self.file(path, file);
         if let Err(error) = file.truncate(length) {
-            // Not half a file in the way, least of all on a full disk. It matters little if this fails too.
+            // Remove the partial file on a best-effort basis, because it may be filling the disk.
             let _ = self.disk.remove(path);
             return Err(error);
         }

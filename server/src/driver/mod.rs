@@ -1,5 +1,5 @@
-//! The threads around the node: the consensus thread that owns it, the log thread, the checkpoint thread, the packing
-//! thread, and what joins them.
+//! Drives the node: the consensus thread that owns it, and the WAL, checkpoint, snapshot and
+//! compression threads.
 
 mod batching;
 pub(crate) mod checkpointer;

@@ -1,4 +1,4 @@
-//! The consensus thread's side of the links to the other members: messages of one batch leave together.
+//! Batches the consensus thread's outgoing Raft messages for the peer transport.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quorate_core::types::MemberId;
 use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 
-/// The messages of one batch.
+/// Buffers the outgoing Raft messages of one batch.
 #[derive(Debug)]
 pub(crate) struct PeerOutbox {
     transport: Arc<Transport>,
@@ -34,7 +34,8 @@ impl PeerOutbox {
         }
     }
 
-    /// Connects to exactly these members. What waits for those that are removed leaves first.
+    /// Replaces the set of peers. Flushes first, so that buffered messages still reach removed
+    /// members.
     pub(crate) fn update(&mut self, peers: Vec<Peer>) {
         self.flush();
         self.transport.update_peers(peers);

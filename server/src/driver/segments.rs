@@ -1,7 +1,8 @@
-//! Prepares log segments beside the log thread and removes old ones, so that no write waits for a file full of zeros, nor for
-//! those of a gigabyte to go after a checkpoint.
+//! Preallocates and purges WAL segments in the background.
 //!
-//! In a member's process that is a thread; under madsim, where no disk takes time, it is done at once.
+//! Writes therefore wait neither for a new segment to be zero-filled, nor for gigabytes of old
+//! segments to be deleted after a checkpoint. A real member uses a thread. Under madsim, where disk
+//! operations take no time, the work is done synchronously.
 
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::wal::{Purge, SegmentRequest};
@@ -15,12 +16,13 @@ use super::incremental_sync::{IncrementalSyncDisk, IncrementalSyncFile};
 use super::wal_writer::exit_on_wal_error;
 use crate::host::SharedDisk;
 
-/// A file of zeros; without one the log makes its own.
+/// Creates a zero-filled segment file, and logs a failure unless the work was canceled.
 fn prepare<D: SharedDisk>(
     disk: &mut IncrementalSyncDisk<D>,
     order: &SegmentRequest,
 ) -> Result<D::File, DiskError> {
-    // The log tries again itself when it must, and then fails for good.
+    // A failure is not fatal here. The WAL retries when it needs the segment, and that failure is
+    // fatal.
     let preallocated = order.make(disk).map(IncrementalSyncFile::into_inner);
     if let Some(error) = preallocated
         .as_ref()
@@ -40,7 +42,8 @@ fn remove_spare(disk: &mut impl Disk, path: Option<&str>) {
     }
 }
 
-/// Removes the next segment. A log whose files do not go as they should is not to be written on.
+/// Deletes the next segment of `purge`. A failure exits the process, because the WAL's state on
+/// disk is then unknown.
 fn remove_one<F>(disk: &mut impl Disk, purge: &mut Purge<F>) {
     if let Err(error) = purge.step(disk) {
         exit_on_wal_error(&error.into());
@@ -62,13 +65,14 @@ mod threaded {
     use crate::driver::incremental_sync::CancelFlag;
     use crate::host::SharedDisk;
 
-    /// The thread that prepares and removes segments; it ends when this is dropped.
+    /// The handle of the thread that preallocates and purges segments. The thread exits when the
+    /// handle is dropped.
     #[derive(Debug)]
     pub(crate) struct SegmentWorker<D: SharedDisk> {
         disk: D,
         jobs: Sender<SegmentJob<D::File>>,
         preallocated: Receiver<Result<D::File, DiskError>>,
-        /// The path of the last order.
+        /// The path of the most recently requested segment.
         spare: Option<String>,
         cancel: CancelFlag,
         thread: Option<JoinHandle<()>>,
@@ -80,11 +84,12 @@ mod threaded {
         Remove(Purge<F>),
     }
 
-    /// What the thread has: removals go on while nothing is to be made, which the log may soon wait for.
+    /// The thread's pending jobs. Preallocation has priority over purging, because the WAL may soon
+    /// need the new segment.
     pub(super) struct SegmentJobs<F> {
         receiver: Receiver<SegmentJob<F>>,
         purges: VecDeque<Purge<F>>,
-        /// Before the next removal: as long as the last one took.
+        /// The delay before the next deletion, equal to the duration of the previous one.
         pause: Duration,
     }
 
@@ -97,7 +102,8 @@ mod threaded {
             }
         }
 
-        /// The next segment to make; none at the end. Removes others until there is one.
+        /// Purges old segments until a preallocation is requested, and returns that request.
+        /// Returns `None` once the channel is closed and all purges are done.
         pub(super) fn next_order(
             &mut self,
             mut remove: impl FnMut(&mut Purge<F>),
@@ -109,7 +115,7 @@ mod threaded {
                         self.purges.pop_front();
                         continue;
                     }
-                    // The disk is for the log in between.
+                    // Pause between deletions to leave the disk to the WAL.
                     Some(purge) => self.receiver.recv_timeout(self.pause).inspect_err(|_| {
                         let started = Instant::now();
                         remove(purge);
@@ -144,7 +150,7 @@ mod threaded {
                 }
             });
             if let Err(error) = &thread {
-                // The log then makes its segments itself.
+                // Without this thread, the WAL creates its segments synchronously.
                 warn!(error = %error, "cannot start the thread that preallocates WAL segments");
             }
             Self {
@@ -162,21 +168,21 @@ mod threaded {
             self.cancel.set();
             drop(self.jobs);
             if let Some(thread) = self.thread {
-                thread.join().expect("a panic ends the process");
+                thread.join().expect("a panic aborts the process");
             }
             remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
-        /// Has a segment prepared.
+        /// Requests a preallocated segment.
         pub(crate) fn preallocate(&mut self, order: SegmentRequest) {
             self.spare = Some(order.path.clone());
-            // Without the thread the log makes its own.
+            // If the thread is not running, the WAL creates the segment synchronously.
             let _ = self.jobs.send(SegmentJob::Preallocate(order));
         }
 
-        /// Has segments removed.
+        /// Queues old segments for deletion.
         pub(crate) fn remove(&mut self, purge: Purge<D::File>) {
-            // Without the thread it is done here.
+            // If the thread is not running, delete the segments synchronously.
             if let Err(SendError(SegmentJob::Remove(mut purge))) =
                 self.jobs.send(SegmentJob::Remove(purge))
             {
@@ -186,7 +192,7 @@ mod threaded {
             }
         }
 
-        /// The outcome of an order, once it is known.
+        /// Returns the result of a finished preallocation, if there is one.
         pub(crate) fn take_preallocated(&mut self) -> Option<Result<D::File, DiskError>> {
             self.preallocated.try_recv().ok()
         }
@@ -201,12 +207,12 @@ mod at_once {
     use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
     use crate::host::SharedDisk;
 
-    /// The segment that was prepared last.
+    /// Preallocates and purges segments synchronously, under madsim.
     #[derive(Debug)]
     pub(crate) struct SegmentWorker<D: SharedDisk> {
         disk: IncrementalSyncDisk<D>,
-        made: Option<Result<D::File, DiskError>>,
-        /// The path of the last order.
+        preallocated: Option<Result<D::File, DiskError>>,
+        /// The path of the most recently requested segment.
         spare: Option<String>,
     }
 
@@ -215,7 +221,7 @@ mod at_once {
             let disk = IncrementalSyncDisk::new(disk);
             Self {
                 disk,
-                made: None,
+                preallocated: None,
                 spare: None,
             }
         }
@@ -225,22 +231,22 @@ mod at_once {
             remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
-        /// Has a segment prepared.
-        pub(crate) fn order(&mut self, order: SegmentRequest) {
+        /// Preallocates a segment.
+        pub(crate) fn preallocate(&mut self, order: SegmentRequest) {
             self.preallocated = Some(prepare(&mut self.disk, &order));
             self.spare = Some(order.path);
         }
 
-        /// Has segments removed.
+        /// Deletes old segments.
         pub(crate) fn remove(&mut self, mut purge: Purge<D::File>) {
             while purge.remaining() > 0 {
                 remove_one(&mut self.disk, &mut purge);
             }
         }
 
-        /// The outcome of an order, once it is known.
-        pub(crate) fn take(&mut self) -> Option<Result<D::File, DiskError>> {
-            self.preallocated.take_preallocated()
+        /// Returns the result of the last preallocation, if it has not been taken yet.
+        pub(crate) fn take_preallocated(&mut self) -> Option<Result<D::File, DiskError>> {
+            self.preallocated.take()
         }
     }
 }

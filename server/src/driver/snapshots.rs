@@ -1,12 +1,14 @@
-//! The thread that stores snapshots from other members, so that no slow disk keeps heartbeats waiting.
+//! Receives snapshots from the leader, and writes them on a dedicated thread so that a slow disk
+//! cannot delay heartbeats.
 //!
 //! ```text
-//!   peer port ──parts──► this thread: tmp file ─ sync ─ read the image ──► Input::SnapshotReceived
-//!       ◄── taken ───────────┘ one part at a time
+//! peer thread ─ chunk ─► snapshot thread: temp file, fsync, load ─► Input::SnapshotReceived
+//!      ▲                        │
+//!      └───────── ack ──────────┘
 //! ```
 //!
-//! Each part is acknowledged before the next one is read from the connection: no more than one part of an image is in
-//! memory. What becomes of a stored image, the node decides.
+//! Each chunk is acknowledged before the next is read from the connection, so at most one chunk is
+//! in memory. The node decides whether to install the stored snapshot.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -29,10 +31,10 @@ use crate::host::{SharedDisk, Worker};
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 
-/// Told when a step is done, or why it cannot be.
+/// Acknowledges a step of a transfer, or reports why it failed.
 type Ack = oneshot::Sender<Result<(), String>>;
 
-/// A step of an arrival; `number` tells arrivals apart.
+/// One step of an incoming snapshot transfer. `id` identifies the transfer.
 #[derive(Debug)]
 pub(crate) enum Work {
     Begin {
@@ -44,7 +46,7 @@ pub(crate) enum Work {
         bytes: Bytes,
         ack: Ack,
     },
-    /// All of it is there.
+    /// All chunks have been received.
     Finish {
         id: u64,
         message: Box<Message>,
@@ -55,16 +57,18 @@ pub(crate) enum Work {
     },
 }
 
-/// The peer port's side.
+/// The peer thread's handle for passing incoming snapshots to the snapshot thread.
 #[derive(Debug)]
 pub(crate) struct SnapshotReceiver {
     work: Arc<Queue<Work>>,
     next_id: AtomicU64,
-    /// One at a time: a leader sends no second one, and two would cost the disk twice.
+    /// Admits one transfer at a time. A leader never sends two at once, and a second would double
+    /// the disk load.
     slot: Semaphore,
 }
 
-/// Ends an arrival that did not come to its end, even when the connection is gone and with it the task that waited.
+/// Abandons an unfinished transfer on drop, including when a closed connection cancels the
+/// receiving task.
 struct TransferGuard<'a> {
     receiver: &'a SnapshotReceiver,
     id: u64,
@@ -80,7 +84,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Stores a snapshot; how many bytes it had.
+    /// Receives a snapshot and stores it durably. Returns its size in bytes.
     pub(crate) async fn store<B>(
         &self,
         message: Message,
@@ -134,17 +138,17 @@ impl Drop for TransferGuard<'_> {
     }
 }
 
-/// The state of the thread.
+/// The state of the snapshot thread.
 pub(crate) struct SnapshotWriter<D: SharedDisk> {
     disk: D,
     inbox: Arc<Queue<Input>>,
     lease: lease::Config,
     metrics: Arc<Metrics>,
-    /// Arrivals under way, or why they failed.
+    /// The transfers in progress by ID, or the error that prevented each from starting.
     transfers: BTreeMap<u64, Result<IncomingTransfer<D>, String>>,
 }
 
-/// An arrival, and when it began.
+/// A snapshot that is being written, and the time at which its transfer started.
 struct IncomingTransfer<D: SharedDisk> {
     arrival: SnapshotFileWriter<D>,
     started: Instant,
@@ -172,7 +176,7 @@ impl<D: SharedDisk> Worker for SnapshotWriter<D> {
                         Some(Err(error)) => Err(error.clone()),
                         None => Err("the snapshot transfer was aborted".to_owned()),
                     };
-                    // The task that waited may be gone.
+                    // The receiving task may have been canceled.
                     let _ = ack.send(written);
                 }
                 Work::Finish { id, message, ack } => {
@@ -180,7 +184,7 @@ impl<D: SharedDisk> Worker for SnapshotWriter<D> {
                 }
                 Work::Abandon { id } => {
                     if let Some(Ok(IncomingTransfer { arrival, .. })) = self.transfers.remove(&id) {
-                        // What stays is removed at the next start.
+                        // If this fails, the next start removes the file.
                         let _ = arrival.abandon();
                     }
                 }
@@ -212,7 +216,7 @@ impl<D: SharedDisk> SnapshotWriter<D> {
         }
     }
 
-    /// Makes the image durable, reads it, and gives both to the node.
+    /// Syncs and loads the received snapshot, then passes it to the node with its Raft message.
     fn finish(&mut self, id: u64, message: Message) -> Result<(), String> {
         let transfer = self
             .transfers

@@ -1,4 +1,4 @@
-//! The consensus thread, driven by hand.
+//! Tests the consensus worker by calling it directly, without its thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +31,13 @@ const METADATA: Metadata = Metadata {
     cluster: ClusterId(0x88),
 };
 
-/// One of three members, which has heard of its leader. The others have no addresses, so its proposals stay open.
+/// Returns a follower in a three-member cluster that knows its leader. The peers have no addresses,
+/// so its proposals stay in flight.
 fn follower(state: &Arc<ServerState>) -> Consensus {
     let Outcome::Run(mut config) = parse(&[], &[]) else {
-        panic!("the defaults are legal")
+        panic!("the default configuration is valid")
     };
-    // However slow the machine is, the leader is not given up.
+    // Prevent an election timeout, however slow the test machine is.
     config.heartbeat_interval = Duration::from_secs(3600);
     let members = [MEMBER, LEADER, MemberId(3)].map(|id| MemberRecord {
         id,
@@ -112,10 +113,10 @@ async fn proposal_is_held_under_load_until_the_batch_deadline() {
     let open = || state.status().proposals_pending - before;
     consensus.work(&mut (1_000..1_100).map(propose).collect());
     assert_eq!(open(), 100);
-    let tick = consensus.deadline().expect("time goes on");
+    let tick = consensus.deadline().unwrap();
     consensus.work(&mut vec![propose(2_000)]);
     assert_eq!(open(), 100);
-    let due = consensus.deadline().expect("it is not forgotten");
+    let due = consensus.deadline().unwrap();
     assert!(due < tick);
     tokio::time::sleep_until(due.into()).await;
     consensus.work(&mut Vec::new());

@@ -1,11 +1,16 @@
-//! The thread that a ticket belongs to: each asking thread draws from a generator of its own.
+//! Maps a ticket to the thread that issued it. Each thread generates tickets in its own slot of the
+//! ID space.
 
 use quorate_core::types::Ticket;
 
-/// The slot of the generator that a ticket came from, for `slots` generators (a power of two).
+/// Returns the slot of the generator that issued `ticket`. `slots` is the number of generators, and
+/// must be a power of two.
 pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
-    debug_assert!(slots.is_power_of_two(), "tickets are dealt by a mask");
-    // The first id of slot 0 ends in 01: see `RequestIds`.
+    debug_assert!(
+        slots.is_power_of_two(),
+        "the number of ticket slots must be a power of two"
+    );
+    // Subtract 1 because the IDs of slot 0 start at 1. See `RequestIds`.
     (ticket.0.wrapping_sub(1) as usize) & (slots - 1)
 }
 

@@ -1,7 +1,8 @@
-//! The log thread: appends all that waits, syncs once, and says so (group commit).
+//! The WAL thread: group commit. Appends all queued writes, syncs once, and notifies the node.
 //!
-//! What is done, and in which order, is the replica's; this gives it a thread, measures it, and ends the process when it
-//! fails. The next segment is prepared beside it (`segments`), so that no write waits for a file full of zeros.
+//! The core's `Replica` determines the disk operations and their order. This module runs it on a
+//! thread, records metrics, and exits the process if it fails. Segments are preallocated in the
+//! background (see `segments`), so that writes do not wait for zero-filling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +21,19 @@ use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// A sync that takes longer is worth a line.
+/// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
-/// The log thread's state.
+/// The state of the WAL thread.
 pub(crate) struct WalWriter<D: SharedDisk> {
     replica: Replica<D>,
     inbox: Arc<Queue<Input>>,
     state: Arc<ServerState>,
     segments: SegmentWorker<D>,
-    /// Where old entries go that were copied; one copy is asked for at a time.
+    /// Receives the entries that the automatic backup requested from the WAL, one request at a
+    /// time.
     copies: UnboundedSender<Copied>,
-    /// What one batch answers.
+    /// The inputs that report the current batch's results to the node.
     completions: Vec<Input>,
 }
 
@@ -40,7 +42,7 @@ impl<D: SharedDisk> Worker for WalWriter<D> {
 
     const PRIORITY: ThreadPriority = ThreadPriority::First;
 
-    /// It stands in for the consensus thread.
+    /// This thread may apply entries inline, so it needs the same stack as the consensus thread.
     const STACK_BYTES: usize = APPLY_STACK_BYTES;
 
     fn work(&mut self, batch: &mut Vec<Work>) {
@@ -53,7 +55,7 @@ impl<D: SharedDisk> Worker for WalWriter<D> {
         self.state.metrics.vitals.waits.watch("log");
     }
 
-    /// What was taken by then is durable.
+    /// Closes the WAL, which makes all accepted writes durable.
     fn on_close(self) {
         if let Err(error) = self.replica.close() {
             exit_on_wal_error(&error);
@@ -93,7 +95,8 @@ impl<D: SharedDisk> WalWriter<D> {
         let installs = batch.iter().filter(installs).count() as i64;
         let installing = &self.state.metrics.work.installing;
         installing.add(installs);
-        // Reading a received image takes its time on any disk.
+        // Exclude snapshot installs from the sync latency, because they are slow even on a healthy
+        // disk.
         let syncs = (installs == 0).then_some(&self.state.metrics.vitals.syncs);
         syncs.inspect(|syncs| syncs.begin(stopwatch()));
         self.replica.append(batch)?;
@@ -103,10 +106,10 @@ impl<D: SharedDisk> WalWriter<D> {
         self.report_batch();
         self.inbox.append_or_run_inline(&mut self.completions);
         for copied in self.replica.take_copied() {
-            // Who asked may have ended.
+            // The send fails if the backup has already stopped.
             let _ = self.copies.send(copied);
         }
-        // After the answers: no request waits for this.
+        // Purge and preallocate only after notifying the node, so that no request waits for it.
         if let Some(purge) = self.replica.take_purge() {
             self.segments.remove(purge);
         }
@@ -120,7 +123,7 @@ impl<D: SharedDisk> WalWriter<D> {
         Ok(())
     }
 
-    /// Shows operators what the batch has come to.
+    /// Records metrics and log lines for the batch that just finished.
     fn report_batch(&self) {
         let (batch, metrics) = (self.replica.batch(), &self.state.metrics);
         for index in &batch.installed {
@@ -145,7 +148,9 @@ impl<D: SharedDisk> WalWriter<D> {
         }
     }
 
-    /// Without a leader nothing is written but votes, and processor and disk are for the replay and the election.
+    /// Requests preallocation of the next segment if the WAL needs one. This is deferred while
+    /// there is no leader: only votes are written then, and WAL replay and the election need the
+    /// CPU and the disk.
     fn request_next_segment(&mut self) {
         if self.state.leader().is_some()
             && let Some(order) = self.replica.needs_segment()
@@ -186,8 +191,8 @@ mod tests {
     #[test]
     fn next_segment_is_preallocated_only_with_a_leader() {
         for leader in [None, Some(MEMBER)] {
-            let directory = tempfile::tempdir().expect("there is room");
-            let disk = MmapDisk::open(directory.path()).expect("it is ours");
+            let directory = tempfile::tempdir().unwrap();
+            let disk = MmapDisk::open(directory.path()).unwrap();
             let options = Options {
                 segment_bytes: 16 << 10,
                 ..Options::default()
@@ -195,7 +200,7 @@ mod tests {
             let Ok(Opened::Empty(vacant)) = replica::open(disk.clone(), options) else {
                 panic!("the directory is new")
             };
-            let replica = vacant.begin(METADATA).expect("there is room");
+            let replica = vacant.begin(METADATA).unwrap();
             let state = state(Limits::default());
             state.publish(Status {
                 leader,
@@ -211,7 +216,7 @@ mod tests {
             assert_eq!(still_needs_segment, leader.is_none());
             writer.on_close();
             let names = std::fs::read_dir(directory.path().join("member/wal"));
-            let names = names.expect("it exists").count();
+            let names = names.unwrap().count();
             assert_eq!(names, 1, "a clean stop leaves no preallocated segment");
         }
     }

@@ -1,29 +1,31 @@
-//! What a connection has done lately, by which its next turn is given ([`super::turn`]).
+//! Classifies a connection as new, interactive or bulk by its recent activity, for the
+//! [`super::scheduler`].
 //!
-//! Nobody is known by a name or an address here, and nothing is held against a client for more than a second.
+//! The class never depends on a client's name or address, and a bulk connection becomes interactive
+//! again after one second of light use.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// So many calls in one turn are a burst.
+/// A connection that starts this many RPCs in one scheduling quantum becomes bulk.
 const BURST_CALLS: u32 = 8;
 
-/// How long a connection counts as busy after a burst or a full turn.
+/// How long a connection stays bulk after a burst of RPCs or a fully used quantum.
 const BULK_DURATION: Duration = Duration::from_secs(1);
 
-/// How a connection stands with the others of its event loop.
+/// The scheduling class of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionClass {
-    /// It has not made a call yet, and may never.
+    /// The connection has not made an RPC yet, and may never make one.
     New,
-    /// It makes a few calls at a time.
+    /// The connection makes a few short RPCs at a time.
     Interactive,
-    /// It makes many, or long ones.
+    /// The connection has recently made many RPCs at once, or expensive ones.
     Bulk,
 }
 
-/// What is remembered of one connection.
+/// The recent activity of one connection, from which its class is derived.
 #[derive(Debug, Default)]
 pub(super) struct Classifier {
     has_called: bool,
@@ -41,7 +43,8 @@ impl Classifier {
         }
     }
 
-    /// A turn has ended, with so many new calls.
+    /// Records a finished quantum in which the connection started `calls` RPCs. `was_full` means
+    /// that it used the whole quantum.
     pub(super) fn on_quantum_end(&mut self, now: Instant, calls: u32, was_full: bool) {
         self.has_called |= calls > 0;
         if was_full || calls >= BURST_CALLS {

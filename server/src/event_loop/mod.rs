@@ -1,15 +1,15 @@
-//! An event loop: a thread with a single-threaded runtime that asks the node, and the tick that does its hand-offs in
-//! batches.
+//! A per-thread event loop that batches requests to the node and writes to sockets.
 //!
 //! ```text
-//!   ready connections ──► requests ─► outbox ─┐            (a) take the delivery, wake its futures locally
-//!                     └─► writes ─► dirty ────┤  tick ───► (b) hand the outbox over: one lock, one wake-up
-//!   node's delivery ─────────────────────────┘            (c) one write per dirty socket
+//! ready connections ─┬► requests ─► outbox ───┐           1. take replies, wake their futures
+//!                    └► writes ─► dirty list ─┼─► tick ─► 2. send the outbox as one batch
+//! replies from the node ─► mailbox ───────────┘           3. write each dirty socket once
 //! ```
 //!
-//! The tick is woken by the first request, the first dirty socket or the node, and runs after the connections that
-//! were ready by then. Everything of an event loop stays on its thread: an [`EventLoop`] is a reference to it that
-//! connections and services hold, and that works nowhere else.
+//! Each event loop runs on a single-threaded runtime. Its *tick* task is woken by the first
+//! request, dirty socket or reply, and runs after the connections that were ready at that time. An
+//! [`EventLoop`] is a handle that connections and services hold, and it works only on the event
+//! loop's own thread.
 
 mod classifier;
 mod requests;
@@ -49,34 +49,35 @@ use crate::mailbox::{Delivery, Mailbox};
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// How old the numbers of watches and clients may be.
+/// How often the watch lag and per-client metrics are refreshed.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What an event loop needs of the rest of the server.
+/// The resources that an event loop is created from.
 #[derive(Clone, Debug)]
 pub struct LoopParts {
-    /// Where requests go.
+    /// The consensus thread's inbox, which receives this event loop's requests.
     pub inbox: Arc<Queue<Input>>,
-    /// Where answers come from.
+    /// The mailbox in which the node's replies arrive.
     pub mailbox: Arc<Mailbox>,
-    /// What services look at.
+    /// The state shared by all threads of the member.
     pub state: Arc<ServerState>,
-    /// The tickets of this event loop.
+    /// This event loop's generator of tickets (request IDs).
     pub ids: RequestIds,
     /// The server's clock.
     pub clock: Clock,
-    /// The randomness of this event loop.
+    /// The seed of this event loop's random number generator.
     pub seed: u64,
-    /// The links to the other members, for what only the leader answers; none for a thread that never asks them.
+    /// The peer transport, for requests that only the leader can serve. `None` on threads that
+    /// never forward any.
     pub peers: Option<Arc<Transport>>,
 }
 
-/// A reference to the event loop of this thread. Services must be able to go to other threads, by their traits; one that
-/// did would panic here.
+/// A handle to the current thread's event loop. It is `Send` because the service traits require
+/// that, but using it on another thread panics.
 #[derive(Clone)]
 pub(crate) struct EventLoop(Fragile<Rc<LoopState>>);
 
-/// What belongs to one event loop.
+/// The thread-local state behind an [`EventLoop`] handle.
 struct LoopState {
     inbox: Arc<Queue<Input>>,
     mailbox: Arc<Mailbox>,
@@ -86,11 +87,13 @@ struct LoopState {
     clock: Clock,
     peers: Option<Arc<Transport>>,
     dirty: RefCell<Vec<Arc<Socket>>>,
-    /// The socket of the turn in slices, once it is dirty: no answer of others is to wait for its writing.
+    /// A socket that became dirty during a time-sliced quantum. It is written when the quantum
+    /// ends, so that writing it does not delay responses to other connections.
     deferred_sockets: RefCell<Vec<Arc<Socket>>>,
-    /// Whether the tick is going to look at the outbox and the dirty sockets anyway.
+    /// Whether a tick is already scheduled, so that new requests and dirty sockets need not wake
+    /// it.
     scheduled: Cell<bool>,
-    /// Until when the tick sleeps if nothing happens.
+    /// The time at which the tick task wakes up if nothing else wakes it.
     sleep_deadline: Cell<Time>,
     scheduler: Scheduler,
 }
@@ -102,7 +105,8 @@ impl fmt::Debug for EventLoop {
 }
 
 impl EventLoop {
-    /// That of this thread, whose runtime must then run [`EventLoop::tick_forever`].
+    /// Creates an event loop on the current thread. The caller must spawn
+    /// [`EventLoop::tick_forever`] on this thread's runtime.
     pub(crate) fn new(parts: LoopParts) -> Self {
         let limits = &parts.state.limits;
         let hub = HubConfig {
@@ -141,32 +145,34 @@ impl EventLoop {
         self.0.get()
     }
 
-    /// What services look at.
+    /// Returns the state shared by all threads of the member.
     pub(crate) fn state(&self) -> &Arc<ServerState> {
         &self.local().state
     }
 
-    /// The links to the other members.
+    /// Returns the peer transport, if this event loop has one.
     pub(crate) fn peers(&self) -> Option<&Arc<Transport>> {
         self.local().peers.as_ref()
     }
 
-    /// How many inputs wait for the node.
+    /// Returns the number of inputs queued for the consensus thread.
     pub(crate) fn inbox_len(&self) -> u64 {
         self.local().inbox.len() as u64
     }
 
-    /// Asks the node something. The answer comes once; dropping the future drops the answer only.
+    /// Sends a request to the node. Dropping the future discards the response, but does not cancel
+    /// the request.
     pub(crate) fn request(&self, request: Request) -> ResponseFuture<'_> {
         self.request_with_ticket(self.take_ticket(), request)
     }
 
-    /// Draws a ticket for [`EventLoop::request_as`]: a proposal needs it inside its header.
+    /// Allocates a ticket for [`EventLoop::request_with_ticket`]. A proposal needs its ticket in
+    /// advance, to encode it in its header.
     pub(crate) fn take_ticket(&self) -> Ticket {
         self.local().requests.borrow_mut().take_ticket()
     }
 
-    /// Asks the node something under a ticket drawn before.
+    /// Sends a request to the node under a ticket from [`EventLoop::take_ticket`].
     pub(crate) fn request_with_ticket(
         &self,
         ticket: Ticket,
@@ -185,12 +191,13 @@ impl EventLoop {
         }
     }
 
-    /// Whether the node has more open requests of this event loop than it should.
+    /// Returns whether this event loop has reached its limit on open requests.
     pub(crate) fn is_overloaded(&self) -> bool {
         self.local().requests.borrow().is_full()
     }
 
-    /// Works with the watch streams of this event loop.
+    /// Calls `work` with this event loop's watch streams, and schedules a tick if their deadline
+    /// has moved earlier.
     pub(crate) fn watches<R>(&self, work: impl FnOnce(&mut Watches) -> R) -> R {
         let local = self.local();
         let mut watches = local.watches.borrow_mut();
@@ -201,21 +208,23 @@ impl EventLoop {
         output
     }
 
-    /// The tick task.
+    /// Runs the tick task, which dispatches replies, sends queued requests and writes dirty
+    /// sockets.
     pub(crate) async fn tick_forever(self) {
         let mut delivery = Delivery::default();
         let mut wakers = Vec::new();
         loop {
             self.wait().await;
             self.local().dispatch_delivery(&mut delivery, &mut wakers);
-            // What was just woken runs first, so that its writes and requests leave with this tick.
+            // Let the tasks that were just woken run first, so that this tick includes their writes
+            // and requests.
             scheduler::yield_to_ready().await;
             self.local().send_requests();
             self.local().write_sockets();
         }
     }
 
-    /// Keeps the numbers of this event loop's watches and clients fresh for metrics.
+    /// Periodically refreshes this event loop's watch lag and per-client metrics.
     pub(crate) async fn refresh_metrics_forever(self) {
         let mut interval = tokio::time::interval(METRICS_INTERVAL);
         loop {
@@ -226,7 +235,7 @@ impl EventLoop {
         }
     }
 
-    /// Waits for the next reason to tick: something to hand over, or the hub's time.
+    /// Waits until a tick is scheduled, a delivery arrives or the watch hub's deadline passes.
     async fn wait(&self) {
         let (mailbox, due) = self.local().next_tick();
         match due {
@@ -240,7 +249,7 @@ impl EventLoop {
         }
     }
 
-    /// Has the tick write this socket.
+    /// Queues `socket` to be written by the tick.
     fn schedule_write(&self, socket: Arc<Socket>) {
         let local = self.local();
         if local.scheduler.is_slice() {
@@ -251,13 +260,13 @@ impl EventLoop {
     }
 }
 
-/// The answer to one request.
+/// A future for the node's response to one request.
 #[derive(Debug)]
 pub(crate) struct ResponseFuture<'a> {
     event_loop: &'a EventLoop,
     ticket: Ticket,
     rejection: Option<RequestError>,
-    /// Whether the event loop still knows the ticket on behalf of this future.
+    /// Whether the future has not completed yet, and so must abandon its ticket if it is dropped.
     open: bool,
 }
 
@@ -265,7 +274,7 @@ impl Future for ResponseFuture<'_> {
     type Output = Result<Response, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        assert!(self.open, "polled after it was ready");
+        assert!(self.open, "polled after completion");
         if let Some(rejection) = self.rejection.take() {
             self.open = false;
             return Poll::Ready(Err(rejection));
@@ -294,7 +303,7 @@ impl LoopState {
         }
     }
 
-    /// A turn in slices is over: what it has asked and written leaves.
+    /// Ends a time-sliced quantum by scheduling a tick for its deferred requests and writes.
     fn release_deferred(&self) {
         self.dirty
             .borrow_mut()
@@ -302,12 +311,14 @@ impl LoopState {
         self.schedule();
     }
 
-    /// Whether the tick has something to hand over, in or out.
+    /// Returns whether the tick has work: requests to send, sockets to write or replies to
+    /// dispatch.
     fn is_tick_due(&self) -> bool {
         self.scheduled.get() || self.mailbox.has_delivery()
     }
 
-    /// Where the next reason to tick arrives, and when there is one anyway.
+    /// Returns the mailbox that wakes the tick task, and the deadline at which it must wake
+    /// regardless.
     fn next_tick(&self) -> (&Mailbox, Option<std::time::Instant>) {
         let deadline = self.watches.borrow().deadline();
         self.sleep_deadline.set(deadline);
@@ -327,7 +338,8 @@ impl LoopState {
         self.watches
             .borrow_mut()
             .tick(delivery.store_advanced, wakers);
-        // Woken outside of the borrow: a waker may run code that asks for something.
+        // Wake only after the borrows have ended, because a waker may run code that makes a
+        // request.
         for waker in wakers.drain(..) {
             waker.wake();
         }

@@ -1,8 +1,9 @@
-//! The requests that one event loop has open at the node.
+//! Tracks an event loop's in-flight requests to the node, and bounds their number and size.
 //!
-//! A request is taken up in three steps: its ticket is drawn and it joins the outbox; the tick hands the whole
-//! outbox to the consensus thread; the answer comes back in a delivery and wakes the waiting future. A future that
-//! is dropped before (the client went away) leaves its ticket behind, since the node still answers it.
+//! A request gets a ticket and joins the outbox. The tick sends the whole outbox to the consensus
+//! thread. The reply arrives in the mailbox and wakes the waiting future. If that future is dropped
+//! first, for example because the client disconnected, its ticket stays open until the node
+//! replies.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -16,24 +17,24 @@ use crate::mailbox::Reply;
 
 type RequestResult = Result<Response, RequestError>;
 
-/// Open requests and those about to leave.
+/// The requests of one event loop that are queued or waiting for a reply.
 #[derive(Debug)]
 pub(super) struct OpenRequests {
     ids: RequestIds,
-    /// What the next tick hands over.
+    /// The requests that the next tick sends to the consensus thread.
     outbox: Vec<Input>,
     open: HashMap<u64, OpenRequest, BuildHasherDefault<TicketHasher>>,
-    /// The sum of `Open::bytes`.
+    /// The total size of the proposals that are waiting for a reply.
     open_bytes: usize,
     requests_max: usize,
     bytes_max: usize,
-    /// Set once the node is gone.
+    /// Whether the node has stopped.
     stopped: bool,
 }
 
 #[derive(Debug)]
 struct OpenRequest {
-    /// The size of the proposal, for the bound.
+    /// The size of the proposal, which counts toward `bytes_max`. Zero for other requests.
     bytes: usize,
     state: RequestState,
 }
@@ -42,7 +43,7 @@ struct OpenRequest {
 enum RequestState {
     Waiting(Option<Waker>),
     Completed(RequestResult),
-    /// Its caller has gone.
+    /// The future was dropped before the reply arrived.
     Abandoned,
 }
 
@@ -59,17 +60,18 @@ impl OpenRequests {
         }
     }
 
-    /// Draws a ticket: a request id that no other request of this member has.
+    /// Allocates a ticket: a request ID that is unique on this member.
     pub(super) fn take_ticket(&mut self) -> Ticket {
         Ticket(self.ids.take())
     }
 
-    /// Whether another request is refused for now.
+    /// Returns whether a limit has been reached, so that new requests are rejected.
     pub(super) fn is_full(&self) -> bool {
         self.open.len() >= self.requests_max || self.open_bytes >= self.bytes_max
     }
 
-    /// Opens a request; it leaves with the next tick.
+    /// Registers a request and queues it for the next tick. Fails if the node has stopped or a
+    /// limit has been reached.
     pub(super) fn open(&mut self, ticket: Ticket, request: Request) -> Result<(), RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
@@ -89,22 +91,23 @@ impl OpenRequests {
                 state: RequestState::Waiting(None),
             },
         );
-        assert!(before.is_none(), "ticket {} is open twice", ticket.0);
+        assert!(before.is_none(), "ticket {} is already open", ticket.0);
         self.outbox.push(Input::Request { ticket, request });
         Ok(())
     }
 
-    /// What leaves now; the caller empties it.
+    /// Returns the queued requests for the caller to drain.
     pub(super) fn outbox(&mut self) -> &mut Vec<Input> {
         &mut self.outbox
     }
 
-    /// The answer of an open request, or a note to wake `waker` when it comes.
+    /// Takes the result for `ticket` if it has arrived. Otherwise, registers `waker` to be woken
+    /// when it does.
     pub(super) fn poll(&mut self, ticket: Ticket, waker: &Waker) -> Poll<RequestResult> {
         let open = self
             .open
             .get_mut(&ticket.0)
-            .expect("a future polls its ticket until it has the answer");
+            .expect("a ticket stays open until its future completes");
         match &mut open.state {
             RequestState::Waiting(waiting) => {
                 match waiting {
@@ -114,17 +117,20 @@ impl OpenRequests {
                 Poll::Pending
             }
             RequestState::Completed(_) => {
-                let open = self.open.remove(&ticket.0).expect("it was found above");
+                let open = self
+                    .open
+                    .remove(&ticket.0)
+                    .expect("the ticket was found above");
                 let RequestState::Completed(complete) = open.state else {
                     unreachable!("matched above")
                 };
                 Poll::Ready(complete)
             }
-            RequestState::Abandoned => unreachable!("an abandoned ticket has no future"),
+            RequestState::Abandoned => unreachable!("an abandoned ticket is never polled"),
         }
     }
 
-    /// The caller behind this ticket has gone.
+    /// Discards the result for `ticket`, whose future was dropped.
     pub(super) fn abandon(&mut self, ticket: Ticket) {
         let Some(open) = self.open.get_mut(&ticket.0) else {
             return;
@@ -136,7 +142,7 @@ impl OpenRequests {
         }
     }
 
-    /// Takes in answers and collects the wakers of those that wait for them.
+    /// Stores the results in `replies`, and adds the wakers of their futures to `wakers`.
     pub(super) fn complete(&mut self, replies: &mut Vec<Reply>, wakers: &mut Vec<Waker>) {
         for Reply { ticket, result } in replies.drain(..) {
             let Some(open) = self.open.get_mut(&ticket.0) else {
@@ -148,12 +154,12 @@ impl OpenRequests {
                 RequestState::Abandoned => {
                     self.open.remove(&ticket.0);
                 }
-                RequestState::Completed(_) => panic!("request {} was answered twice", ticket.0),
+                RequestState::Completed(_) => panic!("request {} got two replies", ticket.0),
             }
         }
     }
 
-    /// The node is gone: answers everything that is open, and every later request.
+    /// Fails all open and future requests with `RequestError::Stopped`.
     pub(super) fn stop(&mut self, wakers: &mut Vec<Waker>) {
         self.stopped = true;
         self.outbox.clear();
@@ -168,7 +174,8 @@ impl OpenRequests {
     }
 }
 
-/// Tickets are sequential numbers of our own making: one multiplication spreads them.
+/// A multiplicative hasher for tickets. They are sequential and not chosen by clients, so no
+/// stronger hash is needed.
 #[derive(Debug, Default)]
 pub(super) struct TicketHasher(u64);
 
@@ -228,9 +235,7 @@ mod tests {
         let count = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&count));
         let ticket = requests.take_ticket();
-        requests
-            .open(ticket, Request::ReadIndex)
-            .expect("there is room");
+        requests.open(ticket, Request::ReadIndex).unwrap();
         assert!(requests.poll(ticket, &waker).is_pending());
         complete(&mut requests, ticket)
             .into_iter()
@@ -247,12 +252,8 @@ mod tests {
     fn abandoned_requests_count_until_the_node_replies() {
         let mut requests = requests();
         let (first, second) = (requests.take_ticket(), requests.take_ticket());
-        requests
-            .open(first, Request::ReadIndex)
-            .expect("there is room");
-        requests
-            .open(second, Request::ReadIndex)
-            .expect("there is room");
+        requests.open(first, Request::ReadIndex).unwrap();
+        requests.open(second, Request::ReadIndex).unwrap();
         requests.abandon(first);
         let third = requests.take_ticket();
         assert_eq!(
@@ -260,9 +261,7 @@ mod tests {
             Err(RequestError::RequestTooManyRequests)
         );
         assert!(complete(&mut requests, first).is_empty());
-        requests
-            .open(third, Request::ReadIndex)
-            .expect("the answer made room");
+        requests.open(third, Request::ReadIndex).unwrap();
     }
 
     #[test]
@@ -271,7 +270,7 @@ mod tests {
         let first = requests.take_ticket();
         requests
             .open(first, Request::Propose(Bytes::from(vec![0; 100])))
-            .expect("there is room");
+            .unwrap();
         assert!(requests.is_full());
         complete(&mut requests, first);
         assert!(!requests.is_full());
@@ -281,9 +280,7 @@ mod tests {
     fn stop_fails_open_and_later_requests() {
         let mut requests = requests();
         let ticket = requests.take_ticket();
-        requests
-            .open(ticket, Request::ReadIndex)
-            .expect("there is room");
+        requests.open(ticket, Request::ReadIndex).unwrap();
         requests.stop(&mut Vec::new());
         assert_eq!(
             requests.poll(ticket, Waker::noop()),

@@ -1,6 +1,7 @@
-//! What a connection says by TLS, after its handshake: bytes in the clear on one side, records on the other.
+//! The TLS record layer of a client connection, after its handshake.
 //!
-//! Owns no socket; under madsim there is no TLS.
+//! A session converts between plaintext and TLS records, but does not own the socket. There is no
+//! TLS under madsim.
 
 #[cfg(not(madsim))]
 pub(crate) use self::real::TlsSession;
@@ -14,7 +15,7 @@ mod real {
     use quorate_net::rt::Stream;
     use quorate_net::tls::ServerConnection;
 
-    /// One connection's keys and half-done records.
+    /// The TLS keys and buffered records of one connection.
     #[derive(Debug)]
     pub(crate) struct TlsSession(Box<ServerConnection>);
 
@@ -23,12 +24,12 @@ mod real {
             Self(Box::new(connection))
         }
 
-        /// Takes what has arrived in the clear; zero is the end.
+        /// Reads decrypted plaintext. Returns 0 at the end of the stream.
         pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             self.0.reader().read(into)
         }
 
-        /// Reads records from the socket; zero is its end.
+        /// Reads and decrypts records from the socket. Returns 0 at EOF.
         pub(crate) fn receive(&mut self, stream: &Stream) -> io::Result<usize> {
             let received = self.0.read_tls(&mut NonBlockingIo(stream))?;
             self.0
@@ -37,7 +38,8 @@ mod real {
             Ok(received)
         }
 
-        /// Makes records of as much as there is room for; gives how much that was.
+        /// Encrypts as much of `bytes` as fits in the send buffer, and returns the number of bytes
+        /// consumed.
         pub(crate) fn encrypt(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.writer().write(bytes)
         }
@@ -52,13 +54,13 @@ mod real {
             self.0.write_tls(&mut NonBlockingIo(stream))
         }
 
-        /// Says that nothing comes any more.
+        /// Queues a TLS `close_notify` alert.
         pub(crate) fn send_close_notify(&mut self) {
             self.0.send_close_notify();
         }
     }
 
-    /// The socket as rustls reads and writes it: never waiting.
+    /// Adapts the socket to the `Read` and `Write` traits that rustls uses. Its calls never block.
     struct NonBlockingIo<'a>(&'a Stream);
 
     impl io::Read for NonBlockingIo<'_> {
@@ -88,7 +90,7 @@ mod simulated {
 
     use quorate_net::rt::Stream;
 
-    /// There is none.
+    /// An uninhabited type, because there is no TLS under madsim.
     #[derive(Debug)]
     pub(crate) enum TlsSession {}
 

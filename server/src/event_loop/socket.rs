@@ -1,11 +1,11 @@
-//! A stream whose writes wait for the tick of its event loop.
+//! Write coalescing: a stream that buffers writes until the event loop's next tick.
 //!
-//! HTTP/2 libraries flush after each frame. Here `poll_write` only appends to a buffer and `poll_flush` does
-//! nothing; the tick, which runs after all connections that were ready, writes each dirty buffer with one system
-//! call. A socket that does not take it all is written on by a task of its own. Above a bound the writer waits, so
-//! that a slow client costs a bounded amount of memory.
+//! HTTP/2 libraries flush after every frame. Here `poll_write` only appends to a buffer and
+//! `poll_flush` does nothing. The tick runs after all ready connections, and writes each dirty
+//! buffer with one system call. If a socket does not accept everything, a background task writes
+//! the rest. A full buffer blocks the writer, which bounds the memory that a slow client can use.
 //!
-//! With TLS it is the tick that makes records of what waits: as few and as large as they can be.
+//! With TLS, the tick also encrypts the buffer, which yields fewer and larger records.
 
 use std::io;
 use std::mem;
@@ -23,23 +23,25 @@ use super::{EventLoop, Teardown, TlsSession, scheduler};
 use crate::accounting;
 use crate::metrics::{Counter, ThreadMetrics};
 
-/// A writer with this much waiting must wait itself.
+/// The backpressure threshold: `poll_write` returns `Pending` while this many bytes are buffered.
 const WRITE_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
-/// Bytes that are read at once: what is read is worked off before anybody looks whose turn it is.
+/// The maximum size of one read. The data is processed in full before the scheduler can switch
+/// connections.
 const READ_BYTES_MAX: usize = 16 * 1024;
 
-/// Of those, so many are passed on at once in a slice of a turn: they may be a dozen calls.
+/// The maximum size of one read during a time slice. This can hold about a dozen small RPCs.
 const SLICE_BYTES_MAX: usize = 1024;
 
-/// A buffer that grew beyond this is given back when it is empty.
+/// A write buffer with a larger capacity is freed once it is empty.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-/// One connection's socket.
+/// A connection's socket and write buffer, shared by the connection, the tick and the drain task.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
-    /// How long the client may take nothing of what waits; none is forever.
+    /// How long the client may accept none of the pending data before it is disconnected. `None`
+    /// means no limit.
     write_timeout: Option<Duration>,
     outgoing: Mutex<Outgoing>,
     /// Held here because a socket with unsent data outlives its connection's task.
@@ -49,18 +51,20 @@ pub(super) struct Socket {
 #[derive(Debug, Default)]
 struct Outgoing {
     buffer: BytesMut,
-    /// Makes records of what waits, and keeps those that the socket did not take; none in plain text.
+    /// The TLS session, which encrypts the buffer and holds unsent records. `None` for a plaintext
+    /// connection.
     session: Option<TlsSession>,
-    /// In the event loop's list of dirty sockets, or held by a draining task: `waiting` will be written.
+    /// Whether the buffer will be written: the socket is in the event loop's dirty list, or has a
+    /// drain task.
     scheduled: bool,
-    /// The task that waits for room in the buffer, or for it to be empty.
+    /// The task that is waiting for the buffer to have free space, or to be empty at shutdown.
     blocked: Option<Waker>,
-    /// Why no byte can be written any more.
+    /// The error that made the socket unwritable.
     failed: Option<io::ErrorKind>,
 }
 
 impl Socket {
-    /// Writes what waits; for the tick.
+    /// Writes the buffer, and spawns a drain task for any remainder. Called by the tick.
     pub(super) fn flush(self: &Arc<Self>) {
         let mut outgoing = self.lock();
         self.drain(&mut outgoing);
@@ -80,7 +84,8 @@ impl Socket {
         }
     }
 
-    /// Writes as much as the socket takes now; a failure drops the rest and is kept for the writer.
+    /// Writes until the buffer is empty or the socket would block. On failure, discards the buffer
+    /// and saves the error for the connection's next write.
     fn drain(&self, outgoing: &mut Outgoing) {
         while !outgoing.is_done() {
             match outgoing.write_to(&self.stream) {
@@ -96,7 +101,7 @@ impl Socket {
         }
     }
 
-    /// Has the tick write what there is, unless a task does already.
+    /// Queues the socket for the next tick, unless it is already queued or has a drain task.
     fn schedule(self: &Arc<Self>, event_loop: &EventLoop, mut outgoing: MutexGuard<'_, Outgoing>) {
         if !mem::replace(&mut outgoing.scheduled, true) {
             drop(outgoing);
@@ -110,7 +115,7 @@ impl Socket {
 }
 
 impl Outgoing {
-    /// Whether nothing is left to be written, or nothing can be.
+    /// Returns whether all data has been written or the socket has failed.
     fn is_done(&self) -> bool {
         self.failed.is_some()
             || (self.buffer.is_empty()
@@ -120,7 +125,7 @@ impl Outgoing {
                     .is_none_or(|session| !session.wants_write()))
     }
 
-    /// Writes some of what waits; gives how many bytes the socket took.
+    /// Makes one write to the socket, and returns the number of bytes that it accepted.
     fn write_to(&mut self, stream: &Stream) -> io::Result<usize> {
         let Some(session) = &mut self.session else {
             let written = stream.try_write(&self.buffer)?;
@@ -138,7 +143,7 @@ impl Outgoing {
     }
 }
 
-/// Writes on whenever the socket takes more, until nothing waits.
+/// Writes whenever the socket becomes writable, until the buffer is empty or the socket fails.
 async fn drain_in_background(socket: Arc<Socket>) {
     set_user_timeout(&socket.stream, socket.write_timeout);
     loop {
@@ -168,7 +173,7 @@ async fn drain_in_background(socket: Arc<Socket>) {
     }
 }
 
-/// When the last bytes came from a client.
+/// A shared timestamp of the most recent read from a client.
 #[derive(Clone, Debug)]
 pub(crate) struct LastRead(Arc<Mutex<Instant>>);
 
@@ -182,24 +187,26 @@ impl LastRead {
     }
 }
 
-/// The connection's side of a [`Socket`]: what HTTP reads from and writes to.
+/// The async stream that HTTP reads from and writes to. Its writes are buffered in a [`Socket`].
 #[derive(Debug)]
 pub(crate) struct CoalescingStream {
     event_loop: EventLoop,
     socket: Arc<Socket>,
-    /// Bytes read ahead: to tell HTTP/2 from HTTP/1, or beyond what a slice takes.
+    /// Bytes already read from the socket but not yet consumed: from protocol detection, or in
+    /// excess of a time slice's read limit.
     read_ahead: Bytes,
-    /// Whether its bytes are those of a gRPC client, which are counted.
+    /// Whether the traffic counts toward the gRPC client byte metrics.
     is_grpc: bool,
     /// Whether the socket carries TLS.
     is_tls: bool,
-    /// Where its end is told first; none if it may be told to all at once.
+    /// Defers reporting a closed socket until its streams have been dropped. With `None`, closure
+    /// is reported immediately.
     teardown: Option<Teardown>,
     last_read: LastRead,
 }
 
 impl CoalescingStream {
-    /// With a session if its bytes are TLS.
+    /// Wraps `stream`. `session` is the established TLS session, or `None` for plaintext.
     pub(crate) fn new(
         event_loop: EventLoop,
         stream: Stream,
@@ -228,17 +235,19 @@ impl CoalescingStream {
         }
     }
 
-    /// Tells when its client was last heard.
+    /// Returns a handle to the time of the most recent read from the client.
     pub(crate) fn last_read(&self) -> LastRead {
         self.last_read.clone()
     }
 
-    /// Has the calls of this connection ended before it hears of its own end.
+    /// Defers reporting a closed socket until the returned [`Teardown`] is finished, so that
+    /// streams can be dropped incrementally.
     pub(crate) fn enable_teardown(&mut self) -> Teardown {
         self.teardown.insert(Teardown::default()).clone()
     }
 
-    /// Whether the end of the socket has to wait, which calls have yet to be ended for.
+    /// Starts the teardown of a closed socket. Returns whether streams remain to be dropped, and if
+    /// so wakes the task to drop them.
     fn must_defer_close(&self, context: &Context<'_>) -> bool {
         let must_wait = self
             .teardown
@@ -250,14 +259,14 @@ impl CoalescingStream {
         must_wait
     }
 
-    /// Begins anew with what was read to tell one protocol from the other.
+    /// Pushes back the bytes that protocol detection consumed, so that they are read again.
     pub(crate) fn unread(mut self, first: Bytes, is_grpc: bool) -> Self {
         self.read_ahead = [first, self.read_ahead].concat().into();
         self.is_grpc = is_grpc;
         self
     }
 
-    /// Reads in plain text.
+    /// Reads from a plaintext socket.
     fn poll_read_plain(
         &self,
         context: &mut Context<'_>,
@@ -272,18 +281,22 @@ impl CoalescingStream {
         }
     }
 
-    /// Reads what a session makes of the records that have arrived.
+    /// Reads plaintext from the TLS session, receiving more records as needed.
     fn poll_read_tls(&self, context: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         loop {
             let mut outgoing = self.socket.lock();
-            let session = outgoing.session.as_mut().expect("it was looked at before");
+            let session = outgoing
+                .session
+                .as_mut()
+                .expect("a TLS connection has a session");
             match session.read(into) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return Poll::Ready(other),
             }
             ready!(self.socket.stream.poll_read_ready(context))?;
             let received = session.receive(&self.socket.stream);
-            // Some records are answered: a new key is, and nonsense is.
+            // Some records require a reply: a key update, or an invalid record that triggers an
+            // alert.
             if session.wants_write() {
                 self.socket.schedule(&self.event_loop, outgoing);
             }
@@ -294,7 +307,8 @@ impl CoalescingStream {
         }
     }
 
-    /// How many of the bytes that were read are passed on now.
+    /// Returns how many of `length` available bytes one read may return. The number is capped
+    /// during a time slice.
     fn read_limit(&self, length: usize) -> usize {
         match self.event_loop.local().scheduler.is_slice() {
             true => length.min(SLICE_BYTES_MAX),
@@ -302,7 +316,7 @@ impl CoalescingStream {
         }
     }
 
-    /// Counts what came from the client, or goes to it.
+    /// Adds `bytes` to a traffic counter if this is a gRPC connection.
     fn count(&self, counter: impl Fn(&ThreadMetrics) -> &Counter, bytes: usize) {
         if self.is_grpc {
             let metrics = &self.event_loop.state().metrics;
@@ -310,19 +324,23 @@ impl CoalescingStream {
         }
     }
 
-    /// Appends to the buffer, or notes the writer when there is no room.
+    /// Appends `slices` to the write buffer. If the buffer is full, registers the waker and returns
+    /// `Pending`.
     fn append(&self, context: &Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let mut outgoing = self.socket.lock();
         if let Some(kind) = outgoing.failed {
             if self.must_defer_close(context) {
-                // Nobody will read it.
+                // The client is gone, so discard the data until the teardown finishes.
                 return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
             }
             return Poll::Ready(Err(kind.into()));
         }
         if outgoing.buffer.len() >= WRITE_BUFFER_BYTES_MAX {
             outgoing.blocked = Some(context.waker().clone());
-            assert!(outgoing.scheduled, "what waits has a writer");
+            assert!(
+                outgoing.scheduled,
+                "a non-empty buffer is always scheduled for writing"
+            );
             return Poll::Pending;
         }
         let mut appended = 0;
@@ -354,8 +372,8 @@ impl AsyncRead for CoalescingStream {
             self.count(|thread| &thread.client_received_bytes, length);
             return Poll::Ready(Ok(()));
         }
-        // HTTP/2 looks again for each call that it has read: that is to cost neither the clock nor a buffer. A failure
-        // shows again below.
+        // Fast path: h2 polls again after every request, so avoid reading the clock or initializing
+        // a buffer when there is no data. A readiness error recurs in the read below.
         if !self.is_tls && self.socket.stream.poll_read_ready(context).is_pending() {
             return Poll::Pending;
         }
@@ -404,7 +422,7 @@ impl AsyncWrite for CoalescingStream {
         true
     }
 
-    /// Does nothing on purpose: the tick writes.
+    /// Does not flush, because the tick writes the buffer. Only reports an earlier write error.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.socket.lock().failed {
             Some(kind) if !self.must_defer_close(context) => Poll::Ready(Err(kind.into())),
@@ -418,7 +436,8 @@ impl AsyncWrite for CoalescingStream {
             return Poll::Ready(Err(kind.into()));
         }
         self.socket.drain(&mut outgoing);
-        // The last word: nothing that waits could be encrypted after it.
+        // Send `close_notify` only once the buffer is empty, because no data can be encrypted after
+        // it.
         if let Outgoing {
             buffer,
             session: Some(session),
@@ -436,26 +455,27 @@ impl AsyncWrite for CoalescingStream {
         }
         drop(outgoing);
         match shutdown_write(&self.socket.stream) {
-            // The client was faster.
+            // The client has already closed the connection.
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Poll::Ready(Ok(())),
             other => Poll::Ready(other),
         }
     }
 }
 
-/// Has the operating system end the connection of a client that takes nothing of what was sent for so long; none is for
-/// ever. That it does not answer pings would end it, too, but for what still waits to be written to it.
+/// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data
+/// for that long. `None` disables the timeout. Unanswered HTTP/2 pings are not sufficient, because
+/// a connection with buffered data does not close.
 ///
-/// This time also holds for the probes of a silent connection (`listener.rs`), which would end much later. So it is set
-/// only while something waits.
+/// The timeout also applies to TCP keepalive probes (see `io::listener`) and would delay their
+/// detection of a dead client, so it is set only while data is pending.
 #[cfg(not(madsim))]
 fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) {
-    // Not so with unix sockets, whose other end is on this machine.
+    // This fails on Unix sockets, which do not need it because the client is on the same machine.
     let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(timeout);
 }
 
 #[cfg(madsim)]
-fn set_user_timeout(_stream: &Stream, _time: Option<Duration>) {}
+fn set_user_timeout(_stream: &Stream, _timeout: Option<Duration>) {}
 
 #[cfg(not(madsim))]
 fn shutdown_write(stream: &Stream) -> io::Result<()> {

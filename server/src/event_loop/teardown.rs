@@ -1,10 +1,11 @@
-//! How an HTTP/2 connection ends whose client has gone.
+//! Incremental teardown of an HTTP/2 connection whose client has disconnected.
 //!
 //! ```text
-//!   the socket has ended ──► the connection's open calls are dropped, a few in a turn ──► the HTTP/2 library hears of it
+//! socket closes ─► open streams are dropped, a few per quantum ─► h2 sees the closed socket
 //! ```
 //!
-//! It would tell all open calls at once, and there may be thousands, while all other connections of the thread wait.
+//! The `h2` crate would otherwise fail all open streams at once. There may be thousands, which
+//! would stall every other connection on the thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -13,12 +14,14 @@ const OPEN: u8 = 0;
 const DISCONNECTED: u8 = 1;
 const DRAINED: u8 = 2;
 
-/// What a connection and its socket, which are apart but on one thread, know of that.
+/// The teardown state that a connection's socket and its streams share. Both run on the same
+/// thread.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Teardown(Arc<AtomicU8>);
 
 impl Teardown {
-    /// The client has gone. Whether there is nothing more to wait for.
+    /// Records that the client has disconnected. Returns whether all streams have been dropped, so
+    /// that the socket may report its closure.
     pub(crate) fn on_disconnect(&self) -> bool {
         if self.0.load(Ordering::Relaxed) == OPEN {
             self.0.store(DISCONNECTED, Ordering::Relaxed);
@@ -26,12 +29,12 @@ impl Teardown {
         self.0.load(Ordering::Relaxed) == DRAINED
     }
 
-    /// Whether the client has gone, and calls are left that nobody has dropped.
+    /// Returns whether the client has disconnected and streams remain to be dropped.
     pub(crate) fn is_draining(&self) -> bool {
         self.0.load(Ordering::Relaxed) == DISCONNECTED
     }
 
-    /// No call is left.
+    /// Records that all streams have been dropped.
     pub(crate) fn finish(&self) {
         self.0.store(DRAINED, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! What tests put an event loop on.
+//! Fixtures for tests that need an event loop or a server state.
 
 use std::sync::Arc;
 
@@ -42,15 +42,15 @@ fn status() -> Status {
     }
 }
 
-/// What a member's event loops look at, without data.
+/// Returns a server state with an empty store.
 pub(crate) fn state(limits: Limits) -> Arc<ServerState> {
     state_with_store(Store::new().view(), limits)
 }
 
-/// The same with these data.
+/// Returns a server state that reads the store through `view`.
 pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
     let Outcome::Run(config) = parse(&[], &[]) else {
-        panic!("the defaults are legal")
+        panic!("the default configuration is valid")
     };
     let metrics = Arc::new(Metrics::new(Identity {
         member: MEMBER,
@@ -64,7 +64,7 @@ pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
         },
         limits,
         view,
-        Authenticator::new(&config, Auth::default().view(), Clock::start()).expect("simple tokens"),
+        Authenticator::new(&config, Auth::default().view(), Clock::start()).unwrap(),
         status(),
         Arc::clone(&metrics),
         HttpEndpoints::new(&config, metrics, Vec::new()),

@@ -1,4 +1,4 @@
-//! The watch streams of one event loop: the hub, and what waits for it.
+//! Connects the core's watch hub to an event loop: wakes watch streams and updates their gauges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,20 +15,21 @@ use crate::clock::Clock;
 use crate::mailbox::Mailbox;
 use crate::state::WatchGauges;
 
-/// The hub with its clock, its store and its waiting streams.
+/// The watch streams of one event loop.
 #[derive(Debug)]
 pub(crate) struct Watches {
     hub: Hub,
     clock: Clock,
     view: View,
-    /// What to wake when a stream has something to say.
+    /// The wakers of streams that are waiting for their next response.
     wakers: BTreeMap<StreamId, Waker>,
-    /// What metrics see of this event loop.
+    /// This event loop's watch gauges.
     gauges: Arc<WatchGauges>,
     streams: u64,
-    /// Where the news of the store arrives.
+    /// The mailbox that notifies this event loop of new revisions.
     mailbox: Arc<Mailbox>,
-    /// Whether it does: each write would wake an event loop that has no watches, too.
+    /// Whether the mailbox reports new revisions. Disabled without watches, so that writes do not
+    /// wake the event loop needlessly.
     subscribed_to_store: bool,
 }
 
@@ -59,7 +60,7 @@ impl Watches {
         self.hub.open(self.clock.now())
     }
 
-    /// Forgets a stream.
+    /// Closes a stream and cancels its watches.
     pub(crate) fn close(&mut self, id: StreamId) {
         self.wakers.remove(&id);
         self.hub.close(id);
@@ -72,15 +73,15 @@ impl Watches {
         self.hub.accepts(id)
     }
 
-    /// Takes a request of a client.
+    /// Handles a client's request on stream `id`.
     pub(crate) fn handle(&mut self, id: StreamId, request: pb::WatchRequest) {
-        // Before the hub looks at the store, so that no revision is missed in between.
+        // Subscribe before the hub reads the store, so that no revision is missed in between.
         self.subscribe_to_store(true);
         self.hub.handle(self.clock.now(), id, request, &self.view);
         self.publish_counts();
     }
 
-    /// Answers a creation that is not allowed.
+    /// Responds to a watch creation request with `error`.
     pub(crate) fn reject(
         &mut self,
         id: StreamId,
@@ -90,7 +91,8 @@ impl Watches {
         self.hub.refuse(id, create, error, &self.view);
     }
 
-    /// The next response of a stream, or a note to wake it when there may be one.
+    /// Returns the next response of stream `id`. If there is none, registers `waker` to be woken
+    /// when there may be one.
     pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<pb::WatchResponse> {
         let response = self.hub.next(id, &self.view);
         self.publish_counts();
@@ -103,7 +105,8 @@ impl Watches {
         response
     }
 
-    /// Lets the hub follow the store and collects the streams that have something to say.
+    /// Advances the hub after a new revision or at its deadline, and adds the wakers of ready
+    /// streams to `wakers`.
     pub(crate) fn tick(&mut self, store_advanced: bool, wakers: &mut Vec<Waker>) {
         let now = self.clock.now();
         if !store_advanced && self.hub.deadline() > now {
@@ -150,7 +153,7 @@ impl Watches {
         }
     }
 
-    /// When the next tick is due although nothing happened.
+    /// Returns when the hub needs a tick even if the store does not change.
     pub(crate) fn deadline(&self) -> Time {
         self.hub.deadline()
     }

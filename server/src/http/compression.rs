@@ -1,4 +1,4 @@
-//! Pages of a size that is worth compressing, for clients that ask for it: collectors of metrics do, each time.
+//! gzip content encoding for large HTTP responses. Metrics collectors request it on every scrape.
 
 use std::io::Write as _;
 
@@ -10,7 +10,7 @@ use http_body_util::Full;
 
 use super::HttpResponse;
 
-/// The answer with this text, compressed if the request takes gzip.
+/// Sets `text` as the response body, compressed if the request accepts gzip.
 pub(super) async fn set_body(
     mut response: HttpResponse,
     text: String,
@@ -20,9 +20,11 @@ pub(super) async fn set_body(
         *response.body_mut() = Full::from(text);
         return response;
     }
-    // Beside the IO thread, whose connections would wait for some milliseconds.
+    // Compression takes several milliseconds, which would stall the IO thread's other connections.
     let compressed = tokio::task::spawn_blocking(move || gzip(text.as_bytes()));
-    let compressed = compressed.await.expect("nothing in it panics");
+    let compressed = compressed
+        .await
+        .expect("the compression task does not panic");
     *response.body_mut() = Full::from(compressed);
     let gzip = HeaderValue::from_static("gzip");
     response.headers_mut().insert(CONTENT_ENCODING, gzip);
@@ -32,10 +34,10 @@ pub(super) async fn set_body(
 fn gzip(text: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let written = encoder.write_all(text).and_then(|()| encoder.finish());
-    written.expect("memory takes everything").into()
+    written.expect("writing to a Vec cannot fail").into()
 }
 
-/// Whether gzip is in the list, or everything, and not with a weight of zero.
+/// Returns whether `Accept-Encoding` lists `gzip` or `*` with a nonzero weight.
 fn accepts_gzip(request_headers: &HeaderMap) -> bool {
     let lists = request_headers.get_all(ACCEPT_ENCODING).iter();
     let mut encodings = lists
@@ -78,7 +80,7 @@ mod tests {
         assert!(compressed.len() < text.len() / 10);
         let mut read = String::new();
         let mut decoder = flate2::read::GzDecoder::new(&compressed[..]);
-        decoder.read_to_string(&mut read).expect("it is gzip");
+        decoder.read_to_string(&mut read).unwrap();
         assert_eq!(read, text);
     }
 }

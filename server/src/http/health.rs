@@ -1,10 +1,11 @@
-//! `/health`, `/livez` and `/readyz`: what is checked and how the result is told.
+//! The `/health`, `/livez` and `/readyz` endpoints: runs the health checks and formats the results
+//! as etcd does.
 
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{StatusCode, Uri};
 use tracing::{debug, error, warn};
 
-use super::{HttpResponse, Member, error as error_answer, plain, query};
+use super::{HttpResponse, Member, error as error_response, plain, query};
 use crate::metrics::{Gauges, Metrics};
 
 /// One check of `/livez` or `/readyz`.
@@ -33,7 +34,8 @@ impl Check {
             }
             Self::NonLearner if gauges.is_learner => Err("not supported for learner".to_owned()),
             Self::LinearizableRead => member.linearizable_read().await,
-            // A read at a revision of the store in memory cannot fail; that it is reached at all is the check.
+            // A serializable read of the in-memory store cannot fail, so that check passes whenever
+            // the member responds at all.
             Self::DataCorruption | Self::NonLearner | Self::SerializableRead => Ok(()),
         }
     }
@@ -47,17 +49,17 @@ const READYZ: &[Check] = &[
     Check::NonLearner,
 ];
 
-/// What one path checks.
+/// The checks that one request path selects.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checks {
     /// `livez` or `readyz`.
     kind: &'static str,
     checks: &'static [Check],
-    /// Whether the path names a single check, where nothing can be left out.
+    /// Whether the path names a single check, in which case the `exclude` parameter is ignored.
     is_single: bool,
 }
 
-/// The checks at a path, if there are any.
+/// Returns the checks for a `/livez` or `/readyz` path, or `None` for any other path.
 pub(super) fn checks_at(path: &str) -> Option<Checks> {
     let (kind, name) = path
         .strip_prefix('/')?
@@ -83,7 +85,8 @@ pub(super) fn checks_at(path: &str) -> Option<Checks> {
     })
 }
 
-/// Runs the checks that the query does not exclude and tells the result.
+/// Handles `/livez` and `/readyz`: runs the checks that the query string does not exclude and
+/// reports the results.
 pub(super) async fn check(
     metrics: &Metrics,
     checks: Checks,
@@ -134,7 +137,7 @@ pub(super) async fn check(
             "status-code" = 503,
             "Health check error"
         );
-        return error_answer(StatusCode::SERVICE_UNAVAILABLE, &report);
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, &report);
     }
     debug!(
         path,
@@ -154,7 +157,7 @@ pub(super) async fn check(
     response
 }
 
-/// Answers `/health`.
+/// Handles `/health`.
 pub(super) async fn health(metrics: &Metrics, uri: &Uri, member: &impl Member) -> HttpResponse {
     let serializable = query::values(uri.query(), "serializable")
         .first()
@@ -164,7 +167,7 @@ pub(super) async fn health(metrics: &Metrics, uri: &Uri, member: &impl Member) -
         Ok(()) => ("true", ""),
         Err(reason) => ("false", reason.as_str()),
     };
-    let reason = serde_json::to_string(reason).expect("a text is JSON");
+    let reason = serde_json::to_string(reason).expect("a string serializes to JSON");
     let body = format!("{{\"health\":\"{health}\",\"reason\":{reason}}}");
     if result.is_ok() {
         metrics.health_success.increment();
@@ -172,7 +175,7 @@ pub(super) async fn health(metrics: &Metrics, uri: &Uri, member: &impl Member) -
     }
     metrics.health_failures.increment();
     warn!(output = body, "status-code" = 503, "/health error");
-    error_answer(StatusCode::SERVICE_UNAVAILABLE, &body)
+    error_response(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
 async fn evaluate_health(
@@ -204,7 +207,7 @@ async fn evaluate_health(
     })
 }
 
-/// Logs a request with another method than GET.
+/// Logs a health request that was rejected because its method is not GET.
 pub(super) fn log_method_not_allowed(path: &str) {
     match path {
         "/health" => warn!("status-code" = 405, "/health error"),

@@ -1,15 +1,16 @@
-//! The plain HTTP pages of a member: health, version, metrics.
+//! Routes plain HTTP requests to the health, version, metrics and debug endpoints and to the JSON
+//! gateway.
 //!
-//! Owns which path answers what, who may call it, and the exact texts, codes and headers, which are etcd's. Never opens
-//! a socket and never speaks to the node: connections are served elsewhere, and what the member knows or can do comes
-//! in as a [`Member`].
+//! Access checks, bodies, status codes and headers match etcd's. This module never opens a socket
+//! or calls the node: connections are served elsewhere, and the member's state is accessed through
+//! [`Member`].
 //!
 //! ```text
-//! request ─► may this host ask? ─► CORS ─► OPTIONS? ─► page by path ─► response
-//!            (421)                          (200)       (404, 405)
+//! request ─► host whitelist ─► CORS ─► OPTIONS? ─► route by path ─► response
+//!            (421)                      (200)       (404, 405)
 //! ```
 //!
-//! The metrics surface skips all but the last step, as in etcd.
+//! As in etcd, a metrics listener skips every step except routing.
 
 mod compression;
 pub mod gateway;
@@ -39,27 +40,28 @@ use crate::metrics::{CONTENT_TYPE, Gauges, Metrics};
 use self::gateway::{Gateway, Services};
 pub use crate::compat::http::*;
 
-/// What the pages ask of the member that they speak for.
+/// The member state and operations that the HTTP endpoints need.
 pub trait Member {
-    /// What the member knows now.
+    /// Returns the current values of the member's gauges.
     fn gauges(&self) -> Gauges;
 
-    /// Waits until a read would see everything committed before this call; fails with the text that a client sees.
+    /// Waits until a read would see everything committed before this call (ReadIndex). An error is
+    /// the message to show to the client.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;
 }
 
-/// Through which listener a request came.
+/// The kind of listener that received a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// `--listen-client-urls` or `--listen-client-http-urls`.
+    /// A plaintext listener from `--listen-client-urls` or `--listen-client-http-urls`.
     Client,
-    /// The same by TLS, where any host may be named.
+    /// A client listener with TLS. The host whitelist does not apply to it.
     SecureClient,
-    /// `--listen-metrics-urls`.
+    /// A listener from `--listen-metrics-urls`.
     Metrics,
 }
 
-/// The pages of one member; cheap to clone.
+/// The HTTP endpoints of one member. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct HttpEndpoints {
     shared: Arc<Shared>,
@@ -67,18 +69,18 @@ pub struct HttpEndpoints {
 
 #[derive(Debug)]
 struct Shared {
-    /// Origins or `*`; empty is `*`.
+    /// The allowed CORS origins. An empty list or `*` allows all origins.
     cors: Vec<String>,
-    /// Host names or `*`; empty is `*`.
+    /// The allowed `Host` header values. An empty list or `*` allows all hosts.
     host_whitelist: Vec<String>,
-    /// JSON calls, if they are offered.
+    /// The JSON gateway, if it is enabled.
     gateway: Option<Gateway>,
     metrics: Arc<Metrics>,
-    /// Whose page of them is made.
+    /// Limits rendering of `/metrics` to one request at a time.
     render_permit: Arc<Semaphore>,
-    /// How the process was called, for `/debug/vars`.
+    /// The process's command line, reported by `/debug/vars`.
     arguments: Vec<String>,
-    /// Whether `/debug/pprof/` is there.
+    /// Whether `/debug/pprof/` is served.
     #[cfg(not(madsim))]
     pprof_enabled: bool,
 }
@@ -86,7 +88,7 @@ struct Shared {
 const WILDCARD: &str = "*";
 
 impl HttpEndpoints {
-    /// The pages of the member with this configuration and these numbers.
+    /// Creates the endpoints. `arguments` is the command line that the debug endpoints report.
     pub fn new(config: &Config, metrics: Arc<Metrics>, arguments: Vec<String>) -> Self {
         let (cors, host_whitelist) = (config.cors.clone(), config.host_whitelist.clone());
         Self {
@@ -103,7 +105,7 @@ impl HttpEndpoints {
         }
     }
 
-    /// Answers one request; its body is not looked at.
+    /// Handles a request for any endpoint except the JSON gateway. Ignores the request body.
     pub async fn handle<B>(
         &self,
         listener: ListenerKind,
@@ -124,7 +126,7 @@ impl HttpEndpoints {
         response
     }
 
-    /// Answers a request for [`Pages::takes_call`].
+    /// Handles a request whose path satisfies [`HttpEndpoints::is_gateway_path`].
     pub(crate) async fn handle_gateway(
         &self,
         listener: ListenerKind,
@@ -149,7 +151,7 @@ impl HttpEndpoints {
         response
     }
 
-    /// Websocket handshakes get no headers about origins; other requests do.
+    /// Handles a WebSocket upgrade request. CORS headers are added only if the handshake fails.
     #[cfg(not(madsim))]
     fn accept_websocket(
         &self,
@@ -166,12 +168,13 @@ impl HttpEndpoints {
         response
     }
 
-    /// Whether a path is one of the JSON gateway.
+    /// Returns whether the JSON gateway is enabled and `path` belongs to it.
     pub(crate) fn is_gateway_path(&self, path: &str) -> bool {
         self.shared.gateway.is_some() && Gateway::owns(path)
     }
 
-    /// The answer to a request for a host that the whitelist does not have.
+    /// Returns a 421 response if the request's host is not whitelisted, or `None` if the request
+    /// may proceed.
     fn check_host<B>(&self, listener: ListenerKind, request: &Request<B>) -> Option<HttpResponse> {
         let host = host_name(request);
         if listener == ListenerKind::SecureClient || allows(&self.shared.host_whitelist, host) {
@@ -230,7 +233,9 @@ impl HttpEndpoints {
         compression::set_body(response, text, request_headers).await
     }
 
-    /// Beside the IO thread, if this is one: its connections would wait for a millisecond. One page at a time.
+    /// Renders the metrics, one request at a time. Rendering takes about a millisecond, so it runs
+    /// on the blocking thread pool to avoid stalling the IO thread's connections. Without a runtime
+    /// it runs inline.
     async fn render(&self, gauges: Gauges) -> String {
         let metrics = Arc::clone(&self.shared.metrics);
         if tokio::runtime::Handle::try_current().is_err() {
@@ -238,7 +243,8 @@ impl HttpEndpoints {
         }
         let render = charge_to_current_client(move || metrics.render(&gauges));
         let permit = Arc::clone(&self.shared.render_permit).acquire_owned();
-        // By a task of its own: a connection that is slow to see that it is first would keep all others waiting.
+        // Acquire the permit in a separate task. Otherwise a connection that is granted the permit
+        // but is polled late would block all other requests.
         let mut rendering = JoinSet::new();
         rendering.spawn(async move {
             let permit = permit.await;
@@ -248,7 +254,7 @@ impl HttpEndpoints {
             });
             rendered.await.unwrap_or_default()
         });
-        // Only a runtime that ends drops a task.
+        // The task is canceled only when the runtime shuts down.
         let rendered = rendering.join_next().await;
         rendered.and_then(Result::ok).unwrap_or_default()
     }
@@ -285,7 +291,8 @@ impl HttpEndpoints {
     }
 }
 
-/// The answer to a JSON call of a client whose certificate names a user: the gateway would not pass the name on.
+/// Returns the 400 response for a gateway request whose client certificate has a common name. The
+/// gateway does not forward that name, so it cannot authenticate the user.
 pub(crate) fn reject_common_name() -> Response<Full<Bytes>> {
     error(
         StatusCode::BAD_REQUEST,
@@ -294,7 +301,7 @@ pub(crate) fn reject_common_name() -> Response<Full<Bytes>> {
 }
 
 fn version(member: &impl Member) -> HttpResponse {
-    // The format of the store follows the cluster version once that is decided.
+    // The storage version equals the cluster version once the cluster has agreed on one.
     let cluster_version = member.gauges().cluster_version;
     let cluster = cluster_version.as_deref().unwrap_or("not_decided");
     let storage = cluster_version.as_deref().unwrap_or("unknown");
@@ -309,7 +316,7 @@ fn version(member: &impl Member) -> HttpResponse {
     response
 }
 
-/// The host that a request names, without its port.
+/// Returns the request's host, without the port.
 fn host_name<B>(request: &Request<B>) -> &str {
     let host_header = request
         .headers()
@@ -322,14 +329,14 @@ fn host_name<B>(request: &Request<B>) -> &str {
         return rest.split(']').next().unwrap_or(rest);
     }
     match authority.split_once(':') {
-        // More than one colon without brackets: an address without a port.
+        // Several colons without brackets indicate an IPv6 address without a port.
         Some((_, port)) if port.contains(':') => authority,
         Some((host, _)) => host,
         None => authority,
     }
 }
 
-/// Whether a list that means all when it is empty or holds `*` has `wanted`.
+/// Returns whether the allowlist permits `wanted`. An empty list or `*` permits everything.
 fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty()
         || list
@@ -341,7 +348,8 @@ fn allows_value(list: &[String], wanted: &HeaderValue) -> bool {
     wanted.to_str().is_ok_and(|wanted| allows(list, wanted))
 }
 
-/// All pages but the metrics are read only: what anything else than a GET is answered with.
+/// Returns a 405 response unless the method is GET. All endpoints except `/metrics` accept only
+/// GET.
 fn reject_non_get<B>(request: &Request<B>) -> Option<HttpResponse> {
     if request.method() == Method::GET {
         return None;

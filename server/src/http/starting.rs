@@ -1,7 +1,8 @@
-//! What the metrics listeners answer while the member still reads its data.
+//! The HTTP endpoints that the metrics listeners serve while the member is still loading its data.
 //!
-//! `/livez` is true as long as that gets on, so that no probe kills a member that has much to read; all other checks
-//! fail and say how far it is. etcd answers nothing at all meanwhile.
+//! `/livez` succeeds as long as loading makes progress, so a liveness probe does not kill a member
+//! with a large data set. The other checks fail and report the current startup phase. etcd does not
+//! respond at all during startup.
 
 use http::StatusCode;
 use quorate_daemon::http_endpoints::{HttpResponse, error, plain};
@@ -10,7 +11,7 @@ use crate::clock::stopwatch;
 use crate::metrics::{CONTENT_TYPE, render_start};
 use crate::vitals::{STARTUP_STALL_TIMEOUT, Vitals};
 
-/// The page at a path.
+/// Returns the response for `path` during startup.
 pub(crate) fn handle(vitals: &Vitals, path: &str) -> HttpResponse {
     let now = stopwatch();
     let stalled_for = vitals.start.stuck_for(now);
@@ -56,8 +57,8 @@ mod tests {
         let response = handle(vitals, path);
         let status = response.status().as_u16();
         let body = futures_util::FutureExt::now_or_never(response.into_body().collect());
-        let body = body.expect("it is there").expect("it cannot fail");
-        let text = String::from_utf8(body.to_bytes().to_vec()).expect("it is text");
+        let body = body.unwrap().unwrap();
+        let text = String::from_utf8(body.to_bytes().to_vec()).unwrap();
         (status, text)
     }
 

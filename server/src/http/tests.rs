@@ -1,4 +1,4 @@
-//! Pages against what real etcd 3.7.4 answered to the same requests.
+//! Compares the HTTP endpoints with the responses of etcd 3.7.4 to the same requests.
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::config::{FeatureGates, Outcome, parse};
 use crate::metrics::Identity;
 
-/// A member that says what the test wants.
+/// A `Member` with preset gauges and read result, which counts its linearizable reads.
 struct FakeMember {
     gauges: Gauges,
     read: Result<(), String>,
@@ -27,7 +27,7 @@ impl Member for FakeMember {
     }
 }
 
-/// A healthy leader.
+/// Returns a healthy member that has a leader.
 fn healthy() -> FakeMember {
     let gauges = Gauges {
         has_leader: true,
@@ -71,7 +71,8 @@ fn endpoints_with(flags: &str) -> HttpEndpoints {
     )
 }
 
-/// The answer as curl shows it, without the date: code, headers by name, an empty line, the body.
+/// Sends a request and formats the response like curl, without the date: status code, sorted
+/// headers, an empty line and the body.
 fn send(
     endpoints: &HttpEndpoints,
     listener: ListenerKind,
@@ -80,7 +81,7 @@ fn send(
 ) -> String {
     let response =
         futures_util::FutureExt::now_or_never(endpoints.handle(listener, &request, member))
-            .expect("nothing waits");
+            .unwrap();
     let mut headers: Vec<_> = response
         .headers()
         .iter()
@@ -467,7 +468,10 @@ async fn metrics_are_compressed_on_request() {
         .await;
     assert_eq!(response.headers()["content-encoding"], "gzip");
     let body = response.into_body().collect().await.unwrap().to_bytes();
-    assert!(body.starts_with(&[0x1f, 0x8b]), "gzip begins like this");
+    assert!(
+        body.starts_with(&[0x1f, 0x8b]),
+        "the body starts with the gzip magic number"
+    );
 }
 
 #[tokio::test]

@@ -1,11 +1,11 @@
-//! One client connection: told apart by its first bytes, then served in its version of HTTP.
+//! Serves one client connection, after detecting its HTTP version from the first bytes.
 //!
 //! ```text
-//!   24 bytes of the HTTP/2 preface ──► HTTP/2: gRPC to the services, anything else to the pages
-//!   anything else                  ──► HTTP/1: the pages
+//! 24-byte HTTP/2 preface ──► HTTP/2: gRPC services and HTTP endpoints
+//! anything else          ──► HTTP/1: HTTP endpoints
 //! ```
 //!
-//! Nothing that a client sends ends more than its own connection.
+//! Invalid input from a client closes only that client's connection.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -32,19 +32,21 @@ use crate::event_loop::{CoalescingStream, scheduler};
 use crate::http::gateway::websocket::UpgradeSlot;
 use crate::services::Services;
 
-/// What every HTTP/2 client sends first.
+/// The connection preface that every HTTP/2 client sends first.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What is set aside for a client's first words: for the preface with the frames that follow it, or a short request.
+/// The initial buffer size for protocol detection. It fits the preface and the first frames, or a
+/// short HTTP/1 request.
 const SNIFF_BUFFER_BYTES: usize = 512;
 
-/// A client must say something within this time, as in etcd 3.7.
+/// How long a client may take to send its first bytes or its HTTP/1 headers, as in etcd 3.7.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Headers of HTTP/1 may have so many bytes together, which a client that never ends them keeps.
+/// The maximum total size of HTTP/1 headers. It bounds the memory held by a client that never
+/// finishes them.
 const HTTP1_HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// Serves a client until it leaves or `closing` becomes true.
+/// Serves a client until it disconnects or `closing` becomes true.
 pub(super) async fn serve(
     stream: Stream,
     remote: Remote,
@@ -82,7 +84,7 @@ pub(super) async fn serve(
         Err(_) => return,
     };
     let io = io.unread(read_ahead, is_http2);
-    // In boxes, so that an idle client costs little.
+    // Box the protocol futures to keep the task of an idle connection small.
     let result = if is_http2 {
         let served = Box::pin(http2::serve(io, kind, identity, services, closing));
         served.await.map_err(|error| error.to_string())
@@ -95,7 +97,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Reads on from `read_ahead` until it is clear which protocol the client speaks.
+/// Reads until the protocol is known, starting from `read_ahead`. Returns all bytes read, and
+/// whether they are HTTP/2.
 async fn sniff(
     stream: &mut (impl AsyncRead + Unpin),
     read_ahead: &[u8],
@@ -142,7 +145,7 @@ async fn serve_http1(
                 async move {
                     let _guard = guard;
                     let response = endpoints::serve(kind, identity, services, request).await;
-                    // Not before: its body may never come.
+                    // Count the call only after serving it, because its body may never arrive.
                     scheduler::count_call(services.event_loop());
                     Ok::<_, Infallible>(response)
                 }
@@ -170,7 +173,7 @@ async fn serve_http1(
     result
 }
 
-/// A request on a connection that may become a websocket.
+/// Attaches the slot through which a handler can upgrade the request's connection to a WebSocket.
 #[cfg(not(madsim))]
 fn with_upgrade_slot(
     mut request: http::Request<Incoming>,

@@ -1,4 +1,4 @@
-//! Requests that are not gRPC, by either version of HTTP: pages, and calls in JSON.
+//! Routes non-gRPC requests, over HTTP/1 or HTTP/2, to the HTTP endpoints and the JSON gateway.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use crate::gauges::LocalMember;
 use crate::http::{ListenerKind, gateway, reject_common_name};
 use crate::services::Services;
 
-/// JSON may be longer than the message that it stands for: base64, names, blanks.
+/// The factor by which a JSON request may exceed the gRPC size limit, to allow for base64, field
+/// names and whitespace.
 const JSON_OVERHEAD: usize = 4;
 
 pub(super) async fn serve(
@@ -43,7 +44,7 @@ pub(super) async fn serve(
             .await;
     }
     scheduler::wait_for_http_slot(event_loop).await;
-    // The pages look at no body.
+    // The HTTP endpoints ignore the request body.
     let request = request.map(drop);
     let serve = state
         .pages

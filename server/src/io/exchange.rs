@@ -1,7 +1,7 @@
-//! One stream of HTTP/2: the body of its request, and the way of its answer.
+//! Serves one HTTP/2 stream: reads the request body and sends the response under flow control.
 //!
-//! A stream that its client resets, or whose connection ends, drops whatever was making its answer.
-//! So does a gRPC call whose deadline passes.
+//! The handler is canceled if the client resets the stream, the connection closes or the gRPC
+//! deadline passes.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -20,7 +20,7 @@ use tonic::body::Body;
 use crate::services::framing::trailers;
 use crate::services::unary::Reply;
 
-/// The body of a request. The client may send as much again as was read.
+/// An HTTP/2 request body that releases flow-control capacity as it is read.
 #[derive(Debug)]
 pub(super) struct RequestBody(RecvStream);
 
@@ -40,7 +40,7 @@ impl http_body::Body for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = match ready!(self.0.poll_data(context)) {
             Some(data) => data.map(|data| {
-                // It fails only for more than was read.
+                // This fails only when releasing more than was received.
                 let _ = self.0.flow_control().release_capacity(data.len());
                 Some(Frame::data(data))
             }),
@@ -54,7 +54,8 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// Makes an answer and sends it. It is begun here, so that its future is in one place only.
+/// Runs `handler` and sends its response. Taking a closure instead of a future avoids storing the
+/// future twice.
 pub(super) async fn run<F: Future<Output = Reply>>(
     mut respond: SendResponse<Bytes>,
     mut deadline: Deadline,
@@ -72,16 +73,17 @@ pub(super) async fn run<F: Future<Output = Reply>>(
         })
         .await
     };
-    // What cannot be sent has nobody who waits for it.
+    // A send error means that the client is no longer waiting for the response.
     let _ = match reply {
         None => return,
         Some(Reply::Message(framed)) => send_message(&mut respond, framed),
-        // In a box, so that the stream of a get has no room for it.
+        // Box this large future so that it does not increase the size of every unary stream.
         Some(Reply::Http(response)) => Box::pin(send_body(respond, response, deadline)).await,
     };
 }
 
-/// The message waits in the connection if the client does not take it yet, and keeps its stream open.
+/// Sends a single gRPC message and its trailers. If flow control blocks the message, h2 buffers it
+/// and keeps the stream open.
 fn send_message(respond: &mut SendResponse<Bytes>, framed: Bytes) -> Result<(), h2::Error> {
     let mut head = Response::new(());
     let grpc = const { HeaderValue::from_static("application/grpc") };
@@ -92,7 +94,7 @@ fn send_message(respond: &mut SendResponse<Bytes>, framed: Bytes) -> Result<(), 
     stream.send_trailers(trailers(None))
 }
 
-/// Reads the body no faster than the client takes it.
+/// Sends a response with backpressure, polling its body no faster than the client reads.
 async fn send_body(
     mut respond: SendResponse<Bytes>,
     response: Response<Body>,
@@ -100,7 +102,7 @@ async fn send_body(
 ) -> Result<(), h2::Error> {
     let (mut head, body) = response.into_parts();
     let mut body = deadline.limit_body(body);
-    // They belong to HTTP/1 (RFC 9113, section 8.2.2).
+    // HTTP/2 forbids these connection-specific headers (RFC 9113, section 8.2.2).
     for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
         head.headers.remove(name);
     }
@@ -132,7 +134,8 @@ async fn send_body(
     Ok(())
 }
 
-/// What the body has next; after its last frame it is empty. An error if the client wants no more.
+/// Returns the body's next frame, or an error if the client has reset the stream. After the last
+/// frame, replaces `body` with an empty one.
 async fn next_frame(
     stream: &mut SendStream<Bytes>,
     body: &mut Body,
@@ -148,7 +151,8 @@ async fn next_frame(
     frame
 }
 
-/// Until the client takes a byte. More is not asked for: other streams could not have it meanwhile.
+/// Waits until flow control allows sending one byte. Reserving more would withhold connection
+/// capacity from other streams.
 async fn wait_for_capacity(
     stream: &mut SendStream<Bytes>,
     deadline: &mut Deadline,

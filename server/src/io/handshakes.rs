@@ -1,11 +1,12 @@
-//! The thread on which clients shake hands, so that no IO thread computes a signature or waits for a slow client.
+//! Runs client TLS handshakes on a dedicated thread, so that IO threads neither compute signatures
+//! nor wait for slow clients.
 //!
 //! ```text
-//!   accepted ─► first byte (only where plain text is served on the same port) ─► handshake ─► the thread with the fewest
+//! accept ─► read first byte (only if the port also serves plaintext) ─► handshake ─► IO thread
 //! ```
 //!
-//! A handshake has a time limit, and so many run at once and no more. A connection enters its IO thread once it is
-//! known who the client is; its keys go with it.
+//! Handshakes have a timeout and a concurrency limit. After its handshake, a connection moves to
+//! the least loaded IO thread, together with its TLS session and the client's identity.
 
 use std::io;
 use std::pin::Pin;
@@ -26,30 +27,31 @@ use crate::event_loop::TlsSession;
 use crate::host::Runtime;
 use crate::priority::ThreadPriority;
 
-/// Connections on their way to the thread.
+/// The capacity of the queue of accepted connections for the handshake thread.
 const QUEUE_MAX: usize = 256;
 
-/// Handshakes at the same time.
+/// The maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 1024;
 
-/// A client of a port that serves both must say something within this time, as everywhere.
+/// How long a client of a mixed TLS and plaintext port may take to send its first byte. Other
+/// client ports have the same timeout.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What a TLS record begins with when a handshake begins; no method of HTTP does.
+/// The first byte of a TLS handshake record. No HTTP method starts with this byte.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// How the connections of a listener begin.
+/// The TLS settings of one client listener.
 #[derive(Clone, Debug)]
 pub struct ListenerTls {
-    /// Certificates and rules.
+    /// The server's certificates and its rules for verifying clients.
     pub tls: ServerTls,
-    /// Whether plain text is served, too.
+    /// Whether the listener also accepts plaintext connections.
     pub is_mixed: bool,
-    /// Whether the common name of a client's certificate is a user's name.
+    /// Whether the common name of a client certificate is used as the etcd user name.
     pub names_users: bool,
 }
 
-/// Where connections that begin with TLS enter.
+/// A handle for passing accepted connections to the TLS handshake thread.
 #[derive(Clone, Debug)]
 pub struct Handshakes(mpsc::Sender<PendingConnection>);
 
@@ -63,14 +65,14 @@ struct PendingConnection {
 }
 
 impl Handshakes {
-    /// Starts the thread; it ends when the last handle is dropped.
+    /// Starts the handshake thread, which exits when the last handle is dropped.
     pub fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
         let (sender, pending) = mpsc::channel(QUEUE_MAX);
         Runtime::new()?.start("tls", ThreadPriority::Usual, move || run(pending, threads))?;
         Ok(Self(sender))
     }
 
-    /// Hands a connection over; waits while too many wait already.
+    /// Queues a connection for its handshake. Waits while the queue is full.
     pub async fn begin(
         &self,
         stream: Detached,
@@ -98,7 +100,7 @@ impl Handshakes {
             tls_config,
             permit,
         };
-        // A thread that has ended drops the connection: the server is going down.
+        // The send fails only during shutdown, when dropping the connection is correct.
         let _ = self.0.send(pending).await;
     }
 }
@@ -117,7 +119,8 @@ async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThre
     }
 }
 
-/// Finds out how the client begins and gives the connection to an IO thread.
+/// Performs the TLS handshake, unless the client uses plaintext on a mixed port, and passes the
+/// connection to an IO thread.
 async fn establish(
     pending: PendingConnection,
     threads: &[IoThreadSender],
@@ -166,7 +169,8 @@ async fn establish(
     Ok(())
 }
 
-/// The user that a certificate names, where it names one.
+/// Returns the certificate's common name, if it is not empty and the listener uses it as the user
+/// name.
 fn certificate_user(
     certificate: Option<&PeerCertificate>,
     tls_config: &ListenerTls,
@@ -176,7 +180,8 @@ fn certificate_user(
         .map(Arc::from)
 }
 
-/// As etcd logs it; clients that merely go away are of no interest.
+/// Logs a failed handshake with etcd's message. A client that merely disconnected is logged at
+/// debug level.
 fn log_rejected(remote: Remote, error: &io::Error) {
     let is_disconnect = matches!(
         error.kind(),
@@ -189,7 +194,7 @@ fn log_rejected(remote: Remote, error: &io::Error) {
     }
 }
 
-/// A connection of which the first byte is read already, or nothing.
+/// A stream that replays the byte, if any, that was read to detect TLS.
 struct PrefixedStream {
     first: Bytes,
     stream: Stream,

@@ -1,6 +1,7 @@
-//! A connection that speaks HTTP/2: its settings, where each of its requests goes, and its end.
+//! Serves an HTTP/2 connection: settings, request routing, keepalive pings and shutdown.
 //!
-//! The protocol is h2's. hyper's server around it is left out: for a get, its layers are a cost that counts.
+//! This uses the `h2` crate directly, because hyper's layers add measurable overhead to small
+//! requests.
 
 use std::future::{pending, poll_fn};
 use std::ops::ControlFlow;
@@ -32,10 +33,11 @@ use crate::services::unary::{self, Reply};
 use crate::services::{CertificateName, Services};
 use crate::state::Limits;
 
-/// As good as forever, and still a time that can be added to now.
+/// An effectively infinite timeout that can be added to an `Instant` without overflow.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Serves a client whose preface was seen, until it leaves, or `closing` has become true and its calls have ended.
+/// Serves a client that has sent the HTTP/2 preface. Returns when the client disconnects, or when
+/// `closing` is true and all its RPCs have finished.
 pub(super) async fn serve(
     mut io: CoalescingStream,
     kind: Traffic,
@@ -48,7 +50,9 @@ pub(super) async fn serve(
     let mut streams = Streams::new(event_loop.clone(), io.enable_teardown());
     let last_read = io.last_read();
     let mut connection = settings(limits).handshake(io).await?;
-    let pings = connection.ping_pong().expect("it is asked for once");
+    let pings = connection
+        .ping_pong()
+        .expect("`ping_pong` is called only once");
     let mut keepalive_failed = pin!(keepalive(pings, last_read, limits).fuse());
     let mut closing = pin!(closing.wait_for(|closing| *closing).map(drop).fuse());
     let router = Router {
@@ -91,7 +95,8 @@ fn settings(limits: &Limits) -> Builder {
     builder
 }
 
-/// Asks a client that has said nothing for a while whether it is there; ends if it does not answer.
+/// Pings the client whenever it has been idle for the keepalive interval. Returns only if a ping
+/// times out.
 async fn keepalive(mut pings: PingPong, last_read: LastRead, limits: &Limits) {
     let Some(interval) = limits.keepalive_interval else {
         return pending().await;
@@ -105,14 +110,14 @@ async fn keepalive(mut pings: PingPong, last_read: LastRead, limits: &Limits) {
         }
         match timeout(ping_timeout, pings.ping(Ping::opaque())).await {
             Ok(Ok(_)) => {}
-            // The connection ends by itself.
+            // The connection has failed, and its own future reports that.
             Ok(Err(_)) => return pending().await,
             Err(_) => return,
         }
     }
 }
 
-/// What the requests of one connection have in common.
+/// Routes the requests of one connection to their handlers.
 struct Router {
     kind: Traffic,
     identity: ClientIdentity,
@@ -121,9 +126,10 @@ struct Router {
 }
 
 impl Router {
-    /// gRPC goes to the services, anything else to the pages.
+    /// Returns the future that serves `request`: a gRPC service for gRPC, and an HTTP endpoint
+    /// otherwise.
     fn route(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Preemptible {
-        // In a box, since it is passed on a few times.
+        // Box the request because it is moved several times.
         let mut request = Box::new(request.map(RequestBody::new));
         accounting::count_request(request.headers());
         scheduler::count_call(self.services.event_loop());
@@ -172,7 +178,7 @@ impl Router {
     }
 }
 
-/// Pages have a date, as hyper gives them one over HTTP/1.
+/// Serves an HTTP endpoint over HTTP/2, and adds the `Date` header that hyper adds over HTTP/1.
 async fn serve_http(
     kind: Traffic,
     identity: ClientIdentity,

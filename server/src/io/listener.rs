@@ -1,10 +1,11 @@
-//! Listening sockets.
+//! Binds listening sockets.
 //!
-//! One socket a URL, owned by one process unless `--socket-reuse-port` is given: with `SO_REUSEPORT` a second server of
-//! the same user silently shares the port. `SO_REUSEADDR` lets a restarted server have its port at once.
+//! Each URL has one socket. `SO_REUSEPORT` is set only with `--socket-reuse-port`, because it lets
+//! a second server of the same user silently share the port. `SO_REUSEADDR` lets a restarted server
+//! bind its port immediately.
 //!
-//! What is accepted has the socket's probes of silent connections: they keep balancers and firewalls between from
-//! forgetting a watch on which nothing happens, and end the connection of a client that has vanished.
+//! Accepted connections inherit TCP keepalive. It keeps load balancers and firewalls from dropping
+//! an idle watch, and closes the connection of a client that has vanished.
 
 use std::io;
 
@@ -32,52 +33,52 @@ mod tests {
 
     #[test]
     fn port_is_exclusive_and_reusable_right_after_close() {
-        let first = bind("127.0.0.1:0", false).expect("some port is free");
-        let address = first.local_address().expect("it is bound");
-        let error = bind(&address, false).expect_err("the port is taken");
+        let first = bind("127.0.0.1:0", false).unwrap();
+        let address = first.local_address().unwrap();
+        let error = bind(&address, false).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
-        let error = bind(&address, true).expect_err("its owner does not share it");
+        let error = bind(&address, true).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         drop(first);
-        bind(&address, false).expect("the port is free again");
+        bind(&address, false).unwrap();
     }
 
     #[test]
     fn accepted_connections_have_tcp_keepalive() {
-        let bound = bind("127.0.0.1:0", false).expect("some port is free");
-        let address = bound.local_address().expect("it is bound");
+        let bound = bind("127.0.0.1:0", false).unwrap();
+        let address = bound.local_address().unwrap();
         let Bound::Tcp(listener) = bound else {
-            panic!("it was bound to an address")
+            panic!("expected a TCP listener")
         };
-        let _client = std::net::TcpStream::connect(address).expect("it listens");
-        listener.set_nonblocking(false).expect("it is a socket");
-        let (accepted, _) = listener.accept().expect("there is one");
+        let _client = std::net::TcpStream::connect(address).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        let (accepted, _) = listener.accept().unwrap();
         let accepted = socket2::SockRef::from(&accepted);
-        assert!(accepted.keepalive().expect("it is TCP"));
-        let silence = accepted.tcp_keepalive_time().expect("it is TCP");
+        assert!(accepted.keepalive().unwrap());
+        let silence = accepted.tcp_keepalive_time().unwrap();
         assert_eq!(silence, std::time::Duration::from_secs(30));
     }
 
     #[test]
     fn port_is_shared_only_with_reuse_port() {
-        let first = bind("127.0.0.1:0", true).expect("some port is free");
-        let address = first.local_address().expect("it is bound");
-        bind(&address, true).expect("both share it");
-        bind(&address, false).expect_err("this one does not");
+        let first = bind("127.0.0.1:0", true).unwrap();
+        let address = first.local_address().unwrap();
+        bind(&address, true).unwrap();
+        bind(&address, false).unwrap_err();
     }
 
     #[test]
     fn unix_socket_replaces_a_stale_file_and_is_removed_on_drop() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("s.sock");
-        drop(std::os::unix::net::UnixListener::bind(&path).expect("nobody has it"));
-        assert!(path.exists(), "the dead one is left behind");
-        let bound = Bound::unix(&path).expect("the dead one gives way");
+        drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
+        assert!(path.exists(), "the stale socket file remains");
+        let bound = Bound::unix(&path).unwrap();
         assert!(path.exists());
         drop(bound);
         assert!(!path.exists());
-        std::fs::write(&path, "not a socket").expect("it is writable");
-        Bound::unix(&path).expect_err("a file is not removed");
+        std::fs::write(&path, "not a socket").unwrap();
+        Bound::unix(&path).unwrap_err();
         assert!(path.exists());
     }
 }

@@ -1,8 +1,8 @@
-//! The IO threads: those that carry the clients' connections.
+//! The IO threads, which serve client connections.
 //!
-//! Each has an event loop. A connection belongs to one thread for its life; new ones go to the thread with the fewest.
-//! This module never decides what a request means (`services` does) and never touches the node but through the batches
-//! of the event loop.
+//! Each thread runs an event loop. A new connection is assigned to the thread with the fewest
+//! connections and stays there. This module never interprets a request, which is the job of
+//! `services`, and reaches the node only through the event loop's batches.
 
 mod connection;
 mod endpoints;
@@ -33,17 +33,18 @@ pub use crate::mailbox;
 use crate::priority::ThreadPriority;
 use crate::services::Services;
 
-/// The names that these had before.
+/// An alias of [`IoThread`], kept for compatibility.
 pub use self::IoThread as IoCore;
 pub use LoopParts as CoreParts;
 
-/// How long connections may take to end once the server closes.
+/// How long to wait for connections to close at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Connections that wait to enter a thread; more wait in the operating system's queue, which costs the least.
+/// The capacity of each IO thread's queue of accepted connections. Further connections wait in the
+/// kernel's listen backlog, where they cost the least.
 const ACCEPT_QUEUE_MAX: usize = 64;
 
-/// One accepted connection on its way to its thread.
+/// An accepted connection that is being passed to an IO thread.
 #[derive(Debug)]
 struct AcceptedConnection {
     stream: Detached,
@@ -52,45 +53,46 @@ struct AcceptedConnection {
     setup: ConnectionSetup,
 }
 
-/// What is known of a connection before its thread has it; by default nothing, in plain text.
+/// The state that a connection has acquired before it reaches its IO thread. The default is an
+/// unread plaintext connection.
 #[derive(Debug, Default)]
 struct ConnectionSetup {
-    /// Bytes that were read to see what it is.
+    /// The bytes that were read to distinguish TLS from plaintext.
     read_ahead: Bytes,
-    /// Its keys, after a handshake.
+    /// The TLS session, if a handshake took place.
     session: Option<TlsSession>,
     identity: ClientIdentity,
     /// Counts the connection against its listener's limit.
     permit: Option<ConnectionPermit>,
 }
 
-/// The other end's identity, by its handshake.
+/// The client's identity, as established by the TLS handshake.
 #[derive(Clone, Debug, Default)]
 struct ClientIdentity {
-    /// Whether there was one.
+    /// Whether the connection uses TLS.
     is_secure: bool,
     /// The user that the client's certificate names.
     user: Option<Arc<str>>,
 }
 
-/// What a listener carries.
+/// The protocols that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// gRPC and the HTTP pages on one port.
+    /// gRPC and the HTTP endpoints on the same port.
     GrpcAndHttp,
-    /// gRPC alone: there is another port for HTTP.
+    /// Only gRPC, because HTTP is served on another port.
     Grpc,
-    /// The HTTP pages alone.
+    /// Only the HTTP endpoints.
     Http,
-    /// The pages of `--listen-metrics-urls` alone.
+    /// Only the endpoints of `--listen-metrics-urls`.
     Metrics,
 }
 
-/// Where connections enter an IO thread.
+/// A handle for passing accepted connections to an IO thread.
 #[derive(Clone, Debug)]
 pub struct IoThreadSender {
     connections: mpsc::Sender<AcceptedConnection>,
-    /// Connections that the thread carries now.
+    /// The number of connections that are assigned to the thread.
     live: Arc<AtomicUsize>,
 }
 
@@ -103,7 +105,7 @@ pub struct IoThread {
 }
 
 impl IoThread {
-    /// Starts a thread.
+    /// Starts the IO thread with the given number.
     pub fn start(number: usize, parts: LoopParts) -> std::io::Result<Self> {
         let (connections, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (closing, closing_receiver) = watch::channel(false);
@@ -119,19 +121,20 @@ impl IoThread {
         })
     }
 
-    /// Where its connections enter.
+    /// Returns a handle for passing connections to this thread.
     pub fn entry(&self) -> IoThreadSender {
         self.entry.clone()
     }
 
-    /// Ends the connections and the thread.
+    /// Closes the thread's connections and waits for it to exit.
     pub async fn close(self) {
         self.closing.send_replace(true);
         self.thread.join().await;
     }
 }
 
-/// Gives a connection to the thread with the fewest; waits while too many wait there already.
+/// Assigns a connection to the thread with the fewest connections. Waits while that thread's queue
+/// is full.
 pub async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote, kind: Traffic) {
     dispatch(threads, stream, remote, kind, ConnectionSetup::default()).await;
 }
@@ -151,7 +154,7 @@ pub(crate) async fn assign_with_permit(
     dispatch(threads, stream, remote, kind, setup).await;
 }
 
-/// Gives a connection that has begun to the thread with the fewest.
+/// Sends a connection and its setup state to the thread with the fewest connections.
 async fn dispatch(
     threads: &[IoThreadSender],
     stream: Detached,
@@ -162,9 +165,9 @@ async fn dispatch(
     let thread = threads
         .iter()
         .min_by_key(|thread| thread.live.load(Ordering::Relaxed))
-        .expect("there is a thread");
+        .expect("there is at least one IO thread");
     thread.live.fetch_add(1, Ordering::Relaxed);
-    // A thread that has ended drops the connection: the server is going down.
+    // The send fails only during shutdown, when dropping the connection is correct.
     let accepted = AcceptedConnection {
         stream,
         remote,
@@ -188,7 +191,8 @@ async fn run(
     tick.abort();
 }
 
-/// Starts a task for each connection until there are no more, then waits a little for the last to end.
+/// Spawns a task for each accepted connection until shutdown, then waits briefly for the tasks to
+/// finish.
 async fn serve_connections(
     event_loop: EventLoop,
     mut accepted: mpsc::Receiver<AcceptedConnection>,
@@ -230,15 +234,16 @@ async fn serve_connections(
             let served = accounting::charge(remote, costs, served);
             scheduler::run_scheduled(event_loop, served).await;
         });
-        // Connections that come and go do not hold up those that stay.
+        // Yield so that a flood of new connections cannot starve the established ones.
         scheduler::yield_to_io().await;
     }
     let drained = async { while tasks.join_next().await.is_some() {} };
-    // Watches do not end by themselves: what is left after this is cut with the process.
+    // Watch streams never finish on their own, so connections that remain after the timeout are
+    // dropped.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
 }
 
-/// Counts a connection for as long as it lives.
+/// Decrements the thread's connection count when the connection ends.
 struct LiveGuard(Arc<AtomicUsize>);
 
 impl Drop for LiveGuard {

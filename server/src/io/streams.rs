@@ -1,7 +1,7 @@
 //! Runs the streams of one HTTP/2 connection inside the connection's own task.
 //!
-//! With a task for each, a finished stream would wake its connection through the runtime's queue. Kept here, a connection
-//! and its streams are one task: the answers of a delivery wake it once.
+//! With a task per stream, every finished stream would wake its connection through the runtime's
+//! queue. With a single task, a whole batch of replies costs one wakeup.
 
 use std::future::poll_fn;
 use std::mem;
@@ -19,9 +19,9 @@ use crate::event_loop::{EventLoop, Teardown};
 pub(super) struct Streams {
     event_loop: EventLoop,
     streams: FuturesUnordered<Stream>,
-    /// Whether the client has gone.
+    /// Signals that the client has disconnected.
     teardown: Teardown,
-    /// Streams that are left then.
+    /// The streams that remain to be dropped after the client has disconnected.
     abandoned: Option<IntoIter<Stream>>,
 }
 
@@ -35,7 +35,8 @@ impl Streams {
         }
     }
 
-    /// Runs them for a turn, and their connection, which `accept` polls: it gives a new stream, or its end.
+    /// Polls the streams and the connection until they block or the quantum expires. `accept` polls
+    /// the connection, and yields either a new stream or the connection's final result.
     pub(super) fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -44,14 +45,14 @@ impl Streams {
         if self.teardown.is_draining() && self.drop_abandoned(context) {
             self.teardown.finish();
         }
-        // What is left of the last turn goes before what the client says next.
+        // Finish the work left from the previous quantum before reading new requests.
         self.run_ready(context);
         loop {
             match accept(context) {
                 Poll::Ready(ControlFlow::Break(end)) => return Poll::Ready(end),
                 Poll::Ready(ControlFlow::Continue(stream)) => {
                     self.streams.push(stream);
-                    // At once, while its request is in the processor's cache.
+                    // Run the new stream immediately, while its request is still in the CPU cache.
                     self.run_until_one_finishes(context);
                 }
                 Poll::Pending => {
@@ -65,7 +66,8 @@ impl Streams {
         }
     }
 
-    /// Drops what is left of a client that has gone, as far as this turn goes; whether it was all.
+    /// Drops the streams of a disconnected client until the quantum expires. Returns whether all
+    /// are dropped.
     fn drop_abandoned(&mut self, context: &mut Context<'_>) -> bool {
         let streams = &mut self.streams;
         let abandoned = self
@@ -79,7 +81,7 @@ impl Streams {
         false
     }
 
-    /// Runs the streams that are ready; whether one has finished.
+    /// Polls the ready streams until the quantum expires. Returns whether any of them finished.
     fn run_ready(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_finished = false;
         while self.run_until_one_finishes(context) {
@@ -88,14 +90,15 @@ impl Streams {
         has_finished
     }
 
-    /// The same until one has finished.
+    /// Polls the ready streams until one finishes. Returns whether one did.
     fn run_until_one_finishes(&mut self, context: &mut Context<'_>) -> bool {
         !self.streams.is_empty()
             && !scheduler::poll_expired(&self.event_loop, context)
             && self.streams.poll_next_unpin(context).is_ready()
     }
 
-    /// Drops the streams that were open when the connection ended. There may be thousands, which go a few in a turn.
+    /// Drops the streams that were open when the connection ended. There may be thousands, so this
+    /// spreads the work over several quanta.
     pub(super) async fn drop_incrementally(self) {
         let event_loop = self.event_loop;
         let mut streams = self.abandoned.into_iter().flatten().chain(self.streams);
@@ -123,7 +126,7 @@ mod tests {
     use crate::event_loop::scheduler::QUANTUM;
     use crate::event_loop::tests::event_loop;
 
-    /// A stream that takes a turn to be dropped.
+    /// A value whose destructor takes a whole quantum.
     struct SlowDrop(Arc<AtomicUsize>);
 
     impl Drop for SlowDrop {
@@ -136,7 +139,7 @@ mod tests {
 
     const STREAMS: usize = 5;
 
-    /// Streams that never finish, and how many of them were dropped.
+    /// Returns streams that never finish, and a counter of how many have been dropped.
     fn slow_drop_streams(
         event_loop: &EventLoop,
         teardown: Teardown,
@@ -183,7 +186,7 @@ mod tests {
             move |context| {
                 streams.poll(context, |context| {
                     seen.lock().unwrap().push(dropped.load(Ordering::Relaxed));
-                    // As a socket does that has ended.
+                    // Behave like a closed socket.
                     if teardown.on_disconnect() {
                         return Poll::Ready(ControlFlow::Break(()));
                     }
@@ -194,9 +197,13 @@ mod tests {
         });
         tokio::spawn(scheduler::run_scheduled(event_loop, connection))
             .await
-            .expect("it ends");
+            .unwrap();
         let mut seen = seen.lock().unwrap().clone();
         seen.dedup();
-        assert_eq!(seen, (0..=STREAMS).collect::<Vec<_>>(), "one in a turn");
+        assert_eq!(
+            seen,
+            (0..=STREAMS).collect::<Vec<_>>(),
+            "one stream is dropped per quantum"
+        );
     }
 }

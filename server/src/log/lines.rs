@@ -1,5 +1,5 @@
-//! The lines that tools and people wait for, in etcd's words: test harnesses look for
-//! `ready to serve client requests`, dashboards for the others.
+//! Log messages that match etcd's word for word, because external tools depend on them. Test
+//! harnesses wait for `ready to serve client requests`, and dashboards match the others.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::config::{
 };
 use crate::vitals::Phase;
 
-/// What a client listener carries.
+/// The protocols that a client listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
-    /// Both on one port.
+    /// gRPC and HTTP on the same port.
     GrpcAndHttp,
-    /// gRPC alone.
+    /// Only gRPC.
     Grpc,
-    /// HTTP alone.
+    /// Only HTTP.
     Http,
 }
 
@@ -33,7 +33,7 @@ fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// What was remarkable about the configuration.
+/// Logs the notes and warnings collected while parsing the configuration.
 pub fn notices(notices: &[Notice]) {
     for notice in notices {
         let fields: serde_json::Map<_, _> = notice
@@ -49,7 +49,7 @@ pub fn notices(notices: &[Notice]) {
     }
 }
 
-/// Why the configuration cannot be run: the last lines before the exit.
+/// Logs why the configuration was rejected. The process exits afterward.
 pub fn refused(refusal: &ConfigRejection, arguments: &[String]) {
     notices(&refusal.notices);
     if let Some(variable) = &refusal.shadowed_variable {
@@ -65,7 +65,7 @@ pub fn refused(refusal: &ConfigRejection, arguments: &[String]) {
     warn!(error = %refusal.error, "failed to verify flags");
 }
 
-/// The other members are lost, and this one goes on without them.
+/// Logs that `--force-new-cluster` is removing all other members.
 pub(crate) fn forcing_new_cluster(own: Metadata, forced: &ForcedNewCluster) {
     let removed: Vec<_> = forced.removed.iter().map(|id| hex(id.0)).collect();
     info!(
@@ -77,7 +77,7 @@ pub(crate) fn forcing_new_cluster(own: Metadata, forced: &ForcedNewCluster) {
     );
 }
 
-/// The others were not found; the token is of no use any more.
+/// Logs that cluster discovery failed and that its token must not be reused.
 pub(crate) fn discovery_failed(discovery: &Discovery, error: &impl Display) {
     warn!(
         "discovery-token" = discovery.token,
@@ -88,7 +88,7 @@ pub(crate) fn discovery_failed(discovery: &Discovery, error: &impl Display) {
     warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
 }
 
-/// Whether there is data already, before it is opened.
+/// Logs whether the data directory is already initialized. Called before the directory is opened.
 pub fn data_directory(config: &Config, member_initialized: bool) {
     let directory = config.data_dir.display().to_string();
     if member_initialized {
@@ -106,7 +106,7 @@ pub fn data_directory(config: &Config, member_initialized: bool) {
     }
 }
 
-/// The ids of this member, once they are known.
+/// Logs the member ID and cluster ID, once they are known.
 pub fn starting_member(member: MemberId, cluster: ClusterId) {
     info!(
         "local-member-id" = hex(member.0),
@@ -115,7 +115,8 @@ pub fn starting_member(member: MemberId, cluster: ClusterId) {
     );
 }
 
-/// This member waits for a leader as long at its start as at any other time, unless there is no other member.
+/// Logs that `--initial-election-tick-advance` is off, so the member waits a full election timeout
+/// at startup unless it is the only member.
 pub(crate) fn skipping_tick_advance(election_ticks: u32) {
     info!(
         "election-ticks" = election_ticks,
@@ -123,7 +124,7 @@ pub(crate) fn skipping_tick_advance(election_ticks: u32) {
     );
 }
 
-/// This member is known to the cluster under its name and client URLs.
+/// Logs that the member's name and client URLs have been published to the cluster through Raft.
 pub fn published(member: MemberId, cluster: ClusterId, config: &Config) {
     info!(
         "local-member-id" = hex(member.0),
@@ -135,7 +136,7 @@ pub fn published(member: MemberId, cluster: ClusterId, config: &Config) {
     );
 }
 
-/// The line that test harnesses wait for.
+/// Logs the readiness message that test harnesses wait for.
 pub fn ready_to_serve_client_requests() {
     info!("ready to serve client requests");
 }
@@ -150,13 +151,13 @@ impl Traffic {
     }
 }
 
-/// A client listener is open, for TLS.
+/// Logs that a TLS client listener is open.
 pub fn serving_clients_securely(traffic: Traffic, address: &str) {
     let traffic = traffic.as_str();
     info!(traffic, address, "serving client traffic securely");
 }
 
-/// A client listener is open, in plain text.
+/// Logs that a plaintext client listener is open.
 pub fn serving_clients_insecurely(traffic: Traffic, address: &str) {
     let traffic = traffic.as_str();
     info!(
@@ -165,17 +166,17 @@ pub fn serving_clients_insecurely(traffic: Traffic, address: &str) {
     );
 }
 
-/// A peer listener is open.
+/// Logs that a peer listener is open.
 pub fn serving_peers(address: &str) {
     info!(address, "serving peer traffic");
 }
 
-/// A metrics listener is open.
+/// Logs that a metrics listener is open.
 pub fn serving_metrics(url: &str) {
     info!(address = url, "serving metrics");
 }
 
-/// The end of the start sequence.
+/// Logs the member's URLs at the end of startup.
 pub fn now_serving(member: MemberId, config: &Config) {
     info!(
         "local-member-id" = hex(member.0),
@@ -188,7 +189,7 @@ pub fn now_serving(member: MemberId, config: &Config) {
     );
 }
 
-/// How long each part of the start took.
+/// Logs the duration of each startup phase.
 pub(crate) fn started(phases: &[(Phase, Duration)]) {
     let total = phases.iter().map(|(_, took)| *took).sum();
     let durations = phases
@@ -198,17 +199,18 @@ pub(crate) fn started(phases: &[(Phase, Duration)]) {
     info!(took = duration_text(total), phases, "started");
 }
 
-/// A signal asks for the end; `signal` as Go names it: `interrupt`, `terminated`.
+/// Logs that a shutdown signal was received. `signal` is Go's name for it: `interrupt` or
+/// `terminated`.
 pub fn received_signal(signal: &str) {
     info!(signal, "received signal; shutting down");
 }
 
-/// The shutdown begins.
+/// Logs that shutdown has begun.
 pub fn closing(config: &Config) {
     closing_line(config, false);
 }
 
-/// The shutdown is complete.
+/// Logs that shutdown is complete.
 pub fn closed(config: &Config) {
     closing_line(config, true);
 }
@@ -224,12 +226,12 @@ fn closing_line(config: &Config, done: bool) {
     );
 }
 
-/// Why the process ends without being asked to; the caller then exits with 1.
+/// Logs a fatal error. The caller then exits with status 1.
 pub fn fatal(message: &str, error: &dyn Display) {
     error!(target: FATAL, error = %error, "{message}");
 }
 
-/// The rows below this revision are gone.
+/// Logs that the compaction up to `revision` has finished.
 pub fn finished_compaction(revision: Revision, took: Duration) {
     info!(
         "compact-revision" = revision.0,
@@ -238,7 +240,7 @@ pub fn finished_compaction(revision: Revision, took: Duration) {
     );
 }
 
-/// A request took longer to be applied than `--warning-apply-duration`.
+/// Logs that applying a request took longer than `--warning-apply-duration`.
 pub fn slow_apply(applied: &Applied, expected: Duration) {
     warn!(
         took = duration_text(applied.took),
@@ -250,7 +252,7 @@ pub fn slow_apply(applied: &Applied, expected: Duration) {
     );
 }
 
-/// A unary call took longer than `--warning-unary-request-duration`.
+/// Logs that a unary call took longer than `--warning-unary-request-duration`.
 pub fn slow_unary(path: &str, took: Duration, code: i32) {
     warn!(
         "time spent" = duration_text(took),
@@ -260,7 +262,7 @@ pub fn slow_unary(path: &str, took: Duration, code: i32) {
     );
 }
 
-/// A sync of the log took longer than a second.
+/// Logs that a WAL sync took longer than one second.
 pub fn slow_fdatasync(took: Duration) {
     warn!(
         took = duration_text(took),

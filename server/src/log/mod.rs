@@ -1,5 +1,5 @@
-//! Log lines in etcd's words: in [`lines`] those that tools wait for. Their shape and where they go is the daemon's
-//! business.
+//! Logging with etcd-compatible messages. [`lines`] defines the messages that external tools match;
+//! `quorate_daemon::log` handles formatting and output.
 
 pub mod lines;
 mod starting;
@@ -8,10 +8,10 @@ pub use quorate_daemon::log::FATAL;
 
 use crate::config::{ConfigError, LogConfig};
 
-/// Sends this process's log lines where `config` says, from now on.
+/// Installs the process-wide logger with the outputs in `config`.
 ///
 /// # Errors
-/// When an output cannot be opened, or a receiver was installed before.
+/// Fails if an output cannot be opened or a logger is already installed.
 pub fn init(config: &LogConfig) -> Result<(), ConfigError> {
     quorate_daemon::log::init(config).map_err(ConfigError)
 }

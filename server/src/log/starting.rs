@@ -1,7 +1,8 @@
-//! The line with the whole configuration, in etcd's order and under its names.
+//! The `starting an etcd server` log line, which lists the whole configuration with etcd's field
+//! names and order.
 //!
-//! What a setting is worth here is not said: also the flags without effect stand with what was asked for. Of etcd's
-//! fields only those about its Go are left out.
+//! The line reports configured values, even for flags that have no effect in Quorate. Only etcd's
+//! fields about its Go build and runtime are omitted.
 
 use std::path::Path;
 
@@ -11,10 +12,10 @@ use tracing::info;
 use crate::config::{Config, ETCD_VERSION, Url, duration_text, texts};
 use crate::retention::Retention;
 
-/// The stage that etcd 3.7 has reached, whatever `--v2-deprecation` asks for.
+/// The v2 deprecation stage that etcd 3.7 reports, regardless of `--v2-deprecation`.
 const V2_DEPRECATION: &str = "write-only";
 
-/// The whole configuration, once before the start.
+/// Logs the whole configuration. Called once, before the member starts.
 pub fn starting(config: &Config, member_initialized: bool) {
     let members: Vec<_> = fields(config, member_initialized)
         .into_iter()
@@ -87,7 +88,8 @@ fn member_fields(config: &Config) -> Vec<(&'static str, Value)> {
     fields
 }
 
-/// As in etcd, a member with data says nothing of the cluster that it would begin without.
+/// Returns the URL and bootstrap fields. As in etcd, the initial cluster and its token are blank if
+/// the member already has data.
 fn cluster_fields(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value)> {
     let unless_initialized = |text: &str| if member_initialized { "" } else { text }.into();
     let state = if config.joins_existing_cluster {
@@ -135,7 +137,7 @@ fn limit_fields(config: &Config) -> Vec<(&'static str, Value)> {
 }
 
 fn history_fields(config: &Config) -> Vec<(&'static str, Value)> {
-    // etcd shows a number of revisions as so many nanoseconds.
+    // etcd formats a revision count as a duration in nanoseconds.
     let retention = match config.retention {
         Retention::All => "0s".to_owned(),
         Retention::Time(period) => duration_text(period),
@@ -163,7 +165,7 @@ fn history_fields(config: &Config) -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// The fields that are called as the flags are.
+/// The discovery flags, whose log fields have the same names as the flags.
 const DISCOVERY: &[&str] = &[
     "discovery-token",
     "discovery-endpoints",
@@ -198,7 +200,7 @@ mod tests {
     use crate::config::{LogConfig, Outcome, parse};
     use quorate_daemon::log::captured::logged;
 
-    /// What etcd 3.7.4 writes, in its order.
+    /// The fields that etcd 3.7.4 logs, in order.
     const ETCD_FIELDS: &str = "etcd-version git-sha go-version go-os go-arch max-cpu-set max-cpu-available \
         member-initialized name data-dir wal-dir wal-dir-dedicated member-dir force-new-cluster heartbeat-interval \
         election-timeout initial-election-tick-advance snapshot-count max-wals max-snapshots snapshot-catchup-entries \
@@ -211,7 +213,7 @@ mod tests {
         discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert discovery-user \
         downgrade-check-interval max-learners v2-deprecation";
 
-    /// Those that mean nothing here: the program is no Go.
+    /// The etcd fields that describe its Go build and runtime, which Quorate omits.
     const OMITTED_FIELDS: [&str; 5] = ["git-sha", "go-version", "go-os", "go-arch", "max-cpu-set"];
 
     fn config(line: &str) -> Config {

@@ -132,7 +132,8 @@ mod tests {
     const V1: &str = "cgroup cgroup rw,cpu,memory";
     const V2: &str = "cgroup2 cgroup2 rw";
 
-    /// The limits and overheads that a process using 100 bytes finds in a tree of `files`.
+    /// Returns the limits and overheads that a process using 100 bytes finds in a cgroup tree made
+    /// of `files`.
     fn found(kind: &str, root: &str, membership: &str, files: &[(&str, &str)]) -> Vec<(u64, u64)> {
         let directory = tempfile::tempdir().unwrap();
         for (name, text) in files {

@@ -18,7 +18,7 @@ const UNTOUCHED_HEAP_BYTES: u64 = 96 << 20;
 /// checkpoint, whose file is larger than the data.
 const MAPPED_PER_DATA_BYTE: u64 = 5;
 
-/// The source of samples.
+/// Samples memory usage against the process's cgroup limits and rlimits.
 #[derive(Debug)]
 pub(super) struct Limits {
     cgroups: Cgroups,
@@ -30,7 +30,8 @@ impl Limits {
         Self { cgroups }
     }
 
-    /// The tightest limit, if there is any. `database_bytes` is the size that the quota counts.
+    /// Returns the sample for the tightest limit, if there is any. `database_bytes` is the size
+    /// that counts toward the quota.
     pub(super) fn sample(&self, database_bytes: u64, keys: u64) -> Option<Sample> {
         let status = read("/proc/self/status");
         let bytes = |name| field(&status, name).map(|kibibytes| kibibytes << 10);

@@ -1,8 +1,11 @@
-//! Memory limits. `monitor` rejects writes before a cgroup limit or an rlimit is reached. This file
-//! keeps the member's memory from being swapped out, for `--memory-mlock`.
+//! Memory limits and memory locking.
 //!
-//! Pages are kept once they were touched: what is only reserved (stacks, heaps that may grow) costs nothing. The data
-//! grow, and an allocation beyond a limit of locked memory ends the process, so that a limit is refused at the start.
+//! `monitor` rejects writes before a cgroup limit or an rlimit is reached. This file implements
+//! `--memory-mlock`, which keeps the member's memory from being swapped out.
+//!
+//! Pages are locked on first touch, so reserved but unused stacks and heaps cost nothing. The data
+//! can grow, and an allocation beyond `RLIMIT_MEMLOCK` would abort the process, so any finite limit
+//! is rejected at startup.
 
 mod cgroup;
 mod limits;
@@ -11,15 +14,15 @@ mod policy;
 
 use std::fs;
 
-/// What `/proc/self/limits` calls the limit.
+/// The label of `RLIMIT_MEMLOCK` in `/proc/self/limits`.
 const MEMLOCK_LIMIT: &str = "Max locked memory";
-/// The capability that lifts it, by its number: `CAP_IPC_LOCK`.
+/// The bit number of the capability that lifts the limit on locked memory.
 const CAP_IPC_LOCK: u32 = 14;
 
-/// Locks all memory, that of now and that to come.
+/// Locks all current and future memory of the process.
 ///
 /// # Errors
-/// In words for the operator.
+/// Returns a message for the operator if locking is limited or fails.
 #[cfg(target_os = "linux")]
 pub(crate) fn lock() -> Result<(), String> {
     use rustix::mm::{MlockAllFlags, mlockall};
@@ -34,10 +37,10 @@ pub(crate) fn lock() -> Result<(), String> {
     Err("mlock error: --memory-mlock is supported only on Linux".to_owned())
 }
 
-/// Whether this process may lock as much memory as it likes.
+/// Checks that this process may lock an unlimited amount of memory.
 ///
 /// # Errors
-/// With what forbids it, and what to do.
+/// Returns a message that names the limit and explains how to remove it.
 pub fn check() -> Result<(), String> {
     let read = |path| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     let (limits, status) = (read("/proc/self/limits")?, read("/proc/self/status")?);
@@ -84,7 +87,7 @@ mod tests {
         assert!(error.contains("limited to 8388608 bytes"), "{error}");
         assert!(
             permitted("", "").is_err(),
-            "what is not known is no permission"
+            "an unknown limit must be rejected"
         );
     }
 }

@@ -172,7 +172,8 @@ async fn propose(event_loop: &EventLoop, action: AlarmAction) -> bool {
     result.is_ok()
 }
 
-/// Not synced: if the marker is lost, the alarm only has to be disarmed by hand.
+/// Creates or removes the marker file. It is not synced: if it is lost, the alarm only has to be
+/// disarmed by hand.
 fn set_marker(path: &Path, exists: bool) {
     let result = match exists {
         true => fs::write(path, ""),

@@ -5,10 +5,11 @@ use std::time::Duration;
 /// Headroom for a small limit: requests in flight, the Raft log cache and a checkpoint's buffers.
 const HEADROOM_BYTES_MIN: u64 = 48 << 20;
 
-/// About 40 bytes were measured for short keys. The headroom covers longer ones.
+/// The memory reserved per key for its tombstone. About 40 bytes were measured for short keys, and
+/// the headroom covers longer ones.
 const TOMBSTONE_BYTES: u64 = 64;
 
-/// Samples are frequent enough to notice growth at this rate in time.
+/// The fastest memory growth that sampling must detect before the threshold is crossed.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -116,7 +117,8 @@ pub(super) struct Alarm {
     pub(super) is_memory_full: bool,
     pub(super) is_over_quota: bool,
     pub(super) is_active: bool,
-    /// Whether the alarm was raised for lack of memory. One for the quota is left to the operator.
+    /// Whether the alarm was raised for lack of memory. An alarm raised for the quota is left for
+    /// the operator to disarm.
     pub(super) is_owned: bool,
 }
 
@@ -125,7 +127,7 @@ pub(super) struct Alarm {
 pub(super) enum Action {
     Raise,
     Clear,
-    /// Leave the alarm active, and from now on to the operator.
+    /// Keep the alarm active, and leave it for the operator to disarm.
     Disown,
 }
 
@@ -135,7 +137,8 @@ impl Alarm {
             (true, _) => (!self.is_active).then_some(Action::Raise),
             (false, false) => None,
             (false, true) if self.is_over_quota => Some(Action::Disown),
-            // Even if it does not look active: the proposal that raises it may be in flight.
+            // Clear the alarm even if it does not look active, because the proposal that raises it
+            // may be in flight.
             (false, true) => Some(Action::Clear),
         }
     }

@@ -1,31 +1,33 @@
-//! The numbers of backups that make themselves.
+//! Metrics of the built-in continuous backup.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use super::value::{Counter, Gauge};
 
-/// How the backups of a member are doing.
+/// The state of a member's continuous backup.
 #[derive(Debug, Default)]
 pub struct BackupMetrics {
-    /// Whether there are to be any.
+    /// 1 if backups are enabled, otherwise 0.
     pub is_wanted: Gauge,
-    /// Bytes that the place has taken.
+    /// The number of bytes written to the backup target.
     pub bytes: Counter,
-    /// What the place has refused, and images that could not be made.
+    /// The number of failed attempts to write to the backup target or to create a snapshot.
     pub failures: Counter,
-    /// When the last full image was taken that is there, in seconds since 1970.
+    /// The creation time of the latest full snapshot in the backup, as a Unix timestamp in seconds.
     pub image_taken: Gauge,
-    /// How often this member found that part of the backup history is lost.
+    /// The number of times that this member detected a loss of backup history.
     pub(crate) losses: Counter,
-    /// Whether another cluster with the same id interferes with this leader's backups.
+    /// 1 if another cluster with the same ID is writing to this leader's backup target, otherwise
+    /// 0.
     pub(crate) conflict: Gauge,
-    /// Since when the oldest write waits that is not backed up.
+    /// The time of the oldest write that has not been backed up yet.
     oldest_pending_write: Mutex<Option<Instant>>,
 }
 
 impl BackupMetrics {
-    /// Says since when the oldest write waits that is not backed up; none while all are, and while another member leads.
+    /// Sets the time of the oldest write that has not been backed up. Pass `None` if the backup is
+    /// current or this member is not the leader.
     pub fn set_oldest_pending_write(&self, since: Option<Instant>) {
         *self
             .oldest_pending_write
@@ -33,7 +35,7 @@ impl BackupMetrics {
             .unwrap_or_else(PoisonError::into_inner) = since;
     }
 
-    /// What was said last.
+    /// Returns the time of the oldest write that has not been backed up, if any.
     pub fn oldest_pending_write(&self) -> Option<Instant> {
         *self
             .oldest_pending_write

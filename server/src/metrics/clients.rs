@@ -1,12 +1,14 @@
-//! What clients cost: a sketch of fixed size for each IO thread, in which those that cost the most are found.
+//! Finds the most expensive clients with the Space-Saving heavy-hitters algorithm (Metwally et
+//! al.), using one fixed-size sketch per IO thread.
 //!
 //! ```text
-//!   a connection ran ──► the client is in the sketch: its cost grows
-//!                    └─► it is not: it takes the place, and the weight, of the one with the least weight
+//!   cost recorded ──► client is in the sketch: add to its cost and weight
+//!                 └─► otherwise: evict the lightest entry and inherit its weight
 //! ```
 //!
-//! That is Metwally's Space-Saving: whoever has cost more than the whole divided by [`CLIENTS_MAX`] is there, however many
-//! others come and go. What is told of a client is what it has cost since it is there, never more than it did.
+//! A client that accounts for more than 1/[`CLIENTS_MAX`] of the total time is always in the
+//! sketch. Its reported cost covers only the time since it was inserted, so it is never
+//! overestimated.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -15,45 +17,46 @@ use std::ops::AddAssign;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Clients that a sketch holds.
+/// The capacity of a sketch.
 const CLIENTS_MAX: usize = 64;
 
-/// Clients that are shown.
+/// The number of clients that are exported as metrics.
 const TOP_CLIENTS_MAX: usize = 10;
 
-/// What is told is the current period and the one before it.
+/// The length of a measurement period. Reports cover the current and the previous period.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// A client chooses these texts.
+/// Limits the length of each label value, because clients control these strings.
 const NAME_CHARACTERS_MAX: usize = 64;
 
-/// Who a client is to an operator: a user, or an address with what the client calls itself.
+/// The identity of a client in metrics: its user name, or else its address and user agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Client {
-    /// Of all that follows; it tells most clients apart by itself.
+    /// A hash of the other fields. It is the first field, so that most comparisons need no string
+    /// comparison.
     hash: u64,
-    /// Empty if it is not known.
+    /// The authenticated user, or empty if unknown.
     pub user: String,
-    /// Without port; empty if the user is known.
+    /// The client's address without the port. Empty if `user` is set.
     pub address: String,
-    /// Empty if it says nothing, and if the user is known.
+    /// The client's user agent. Empty if the client sent none, or if `user` is set.
     pub agent: String,
 }
 
-/// What a client has cost.
+/// The resources that a client has consumed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// Requests, streams and pages.
+    /// The number of unary RPCs, streams and HTTP requests.
     pub requests: u64,
-    /// Bytes that came from it.
+    /// The number of bytes received from the client.
     pub received_bytes: u64,
-    /// Bytes that went to it.
+    /// The number of bytes sent to the client.
     pub sent_bytes: u64,
-    /// For how long threads worked for its connections.
+    /// The time that IO threads spent serving the client's connections.
     pub time: Duration,
 }
 
-/// What the clients of one thread have cost lately.
+/// The recent per-client costs on one IO thread.
 #[derive(Debug, Default)]
 pub struct Costs(Mutex<Periods>);
 
@@ -71,17 +74,18 @@ struct Sketch(Vec<Entry>);
 struct Entry {
     client: Arc<Client>,
     cost: Cost,
-    /// Time, with that of those whose place this was.
+    /// The eviction priority: this client's time plus the weight inherited from the entry that it
+    /// evicted.
     weight: Duration,
 }
 
 impl Client {
-    /// A client whose user is known.
+    /// Identifies a client by its user name.
     pub fn user(name: &str) -> Self {
         Self::new(name, "", "")
     }
 
-    /// Any other one.
+    /// Identifies a client without a known user by its address and user agent.
     pub fn anonymous(address: &str, agent: &str) -> Self {
         Self::new("", address, agent)
     }
@@ -99,7 +103,7 @@ impl Client {
     }
 }
 
-/// The beginning of a text, with what a terminal would not print written out.
+/// Truncates `text` to [`NAME_CHARACTERS_MAX`] characters, and escapes unprintable characters.
 fn printable(text: &str) -> String {
     let mut escaped = String::new();
     for character in text.chars().take(NAME_CHARACTERS_MAX) {
@@ -122,12 +126,12 @@ impl AddAssign for Cost {
 }
 
 impl Costs {
-    /// Adds to what a client has cost.
+    /// Adds `cost` to the client's total for the current period.
     pub fn add(&self, client: &Arc<Client>, cost: Cost) {
         self.lock().current.add(client, cost);
     }
 
-    /// Forgets what is too long ago; `now` counts from the start.
+    /// Rotates the periods and discards expired costs. `now` is the time since startup.
     pub(crate) fn advance(&self, now: Duration) {
         self.lock().advance(now);
     }
@@ -159,7 +163,8 @@ impl Sketch {
         if let Some(index) = entries.iter().position(is_same) {
             entries[index].cost += cost;
             entries[index].weight += cost.time;
-            // Those that come often are soon found at once.
+            // Move the entry one step toward the front, so that the linear search finds frequent
+            // clients quickly.
             entries.swap(index, index.saturating_sub(1));
             return;
         }
@@ -174,7 +179,7 @@ impl Sketch {
             return;
         }
         let lightest = entries.iter_mut().min_by_key(|entry| entry.weight);
-        let lightest = lightest.expect("it is full");
+        let lightest = lightest.expect("a full sketch has entries");
         let weight = lightest.weight + cost.time;
         *lightest = Entry {
             client,
@@ -188,7 +193,8 @@ fn period(now: Duration) -> u32 {
     (now.as_secs() / PERIOD.as_secs()) as u32
 }
 
-/// Those that cost the most at all these places, the first the most; and for how long that was counted.
+/// Merges the per-thread sketches. Returns the most expensive clients in descending order of time,
+/// and the length of the measurement window.
 pub(super) fn top_clients<'a>(
     per_thread: impl Iterator<Item = &'a Costs>,
     now: Duration,
@@ -205,7 +211,7 @@ pub(super) fn top_clients<'a>(
     clients.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.time));
     clients.truncate(TOP_CLIENTS_MAX);
     let window_start = PERIOD * period(now).saturating_sub(1);
-    // A rate over less says nothing.
+    // A rate over less than a second would be meaningless.
     (clients, (now - window_start).max(Duration::from_secs(1)))
 }
 
@@ -246,7 +252,10 @@ mod tests {
         assert_eq!(top.len(), TOP_CLIENTS_MAX);
         assert_eq!(top[0].0, "greedy");
         let counted = top[0].1;
-        assert!((1_500..=2_000).contains(&counted), "{counted} of 2,000");
+        assert!(
+            (1_500..=2_000).contains(&counted),
+            "counted {counted} of 2,000 requests"
+        );
     }
 
     #[test]
@@ -272,7 +281,7 @@ mod tests {
         assert_eq!(
             top_request_counts(&costs, at(1_000)).len(),
             0,
-            "nobody looked meanwhile"
+            "costs must also expire across skipped periods"
         );
         let (_, window) = top_clients([&costs].into_iter(), at(1_000));
         assert_eq!(window, at(1_000 - 32 * 30));

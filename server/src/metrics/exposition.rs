@@ -1,5 +1,5 @@
-//! Prometheus' text format, version 0.0.4, written as Go's library writes it: families by name, labels by name,
-//! numbers as Go prints them, so that a scrape of a member cannot be told from one of etcd.
+//! Encoder for the Prometheus text format, version 0.0.4. It matches the Go client's sort order and
+//! number formatting, so that scrapes have the same form as etcd's.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,10 +7,10 @@ use std::ops::Range;
 
 use super::value::HistogramSnapshot;
 
-/// The content type of the text.
+/// The HTTP `Content-Type` of the `/metrics` response.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// What a family's `# TYPE` says.
+/// The metric type on a family's `# TYPE` line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     Counter,
@@ -28,10 +28,10 @@ impl Type {
     }
 }
 
-/// Label names and values, by name.
+/// Label (name, value) pairs, which must be sorted by name.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// Collects families in any order.
+/// Collects samples in any order, and renders them as sorted metric families.
 #[derive(Default)]
 pub(super) struct Exposition {
     families: BTreeMap<&'static str, Family>,
@@ -40,20 +40,21 @@ pub(super) struct Exposition {
 struct Family {
     kind: Type,
     help: &'static str,
-    /// The lines of all samples, as they came: a page has thousands, and a string for each would be half its cost.
+    /// The lines of all samples, in insertion order. One shared buffer is used, because a scrape
+    /// has thousands of samples and an allocation for each would double its cost.
     lines: String,
     samples: Vec<Sample>,
 }
 
-/// Where a sample is in the lines of its family; a histogram has several lines in one.
+/// The location of a sample in `Family::lines`. A histogram sample spans several lines.
 struct Sample {
-    /// Its labels in its first line, by which samples are ordered.
+    /// The labels on the sample's first line, which are the sort key.
     labels: Range<usize>,
     lines: Range<usize>,
 }
 
 impl Exposition {
-    /// A counter or gauge.
+    /// Adds a counter or gauge sample.
     pub(super) fn number(
         &mut self,
         name: &'static str,
@@ -70,7 +71,7 @@ impl Exposition {
         });
     }
 
-    /// A histogram.
+    /// Adds a histogram sample: its cumulative buckets, sum and count.
     pub(super) fn histogram(
         &mut self,
         name: &'static str,
@@ -99,11 +100,11 @@ impl Exposition {
                 push_braced(out, labels);
                 push_value(out, value);
             }
-            first.expect("the last bucket has no bound")
+            first.expect("a histogram always has a +Inf bucket")
         });
     }
 
-    /// The whole text.
+    /// Renders all families, sorted by name, with each family's samples sorted by labels.
     pub(super) fn into_text(self) -> String {
         let bytes = self.families.iter().map(|(name, family)| {
             let head = "# HELP  \n# TYPE  histogram\n".len() + 2 * name.len() + family.help.len();
@@ -142,7 +143,7 @@ impl Exposition {
         let family = self.families.entry(name).or_insert_with(|| {
             assert!(
                 !help.contains(['\\', '\n']),
-                "help texts are one plain line"
+                "a help text must not contain newlines or backslashes"
             );
             Family {
                 kind,
@@ -151,13 +152,13 @@ impl Exposition {
                 samples: Vec::new(),
             }
         });
-        assert_eq!(family.kind, kind, "{name} has one type");
+        assert_eq!(family.kind, kind, "{name} is used with two metric types");
         family
     }
 }
 
 impl Family {
-    /// Adds a sample, whose lines `write` writes; it returns where the labels are.
+    /// Adds a sample. `write` appends its lines to the buffer and returns the range of its labels.
     fn add(&mut self, write: impl FnOnce(&mut String) -> Range<usize>) {
         let start = self.lines.len();
         let labels = write(&mut self.lines);
@@ -166,7 +167,7 @@ impl Family {
     }
 }
 
-/// `{a="1",b="2"}`, or nothing if there are none. Gives where they are without the braces.
+/// Appends `{a="1",b="2"}`, or nothing if there are no labels. Returns the range inside the braces.
 fn push_braced(out: &mut String, labels: Labels<'_>) -> Range<usize> {
     if labels.is_empty() {
         return out.len()..out.len();
@@ -177,9 +178,12 @@ fn push_braced(out: &mut String, labels: Labels<'_>) -> Range<usize> {
     written
 }
 
-/// `a="1",b="2"`. Gives where that is.
+/// Appends `a="1",b="2"`, and returns the range that it occupies.
 fn push_labels(out: &mut String, labels: Labels<'_>) -> Range<usize> {
-    debug_assert!(labels.is_sorted(), "labels are given by name: {labels:?}");
+    debug_assert!(
+        labels.is_sorted(),
+        "labels must be sorted by name: {labels:?}"
+    );
     let start = out.len();
     for (name, value) in labels {
         if out.len() > start {
@@ -199,20 +203,21 @@ fn push_labels(out: &mut String, labels: Labels<'_>) -> Range<usize> {
     start..out.len()
 }
 
-/// What ends each line.
+/// Ends a sample line with a space, the value and a newline.
 fn push_value(out: &mut String, value: f64) {
     out.push(' ');
     push_number(out, value);
     out.push('\n');
 }
 
-/// As Go's shortest `%g` prints it: `0.001`, `20000`, `1.048576e+06`, `+Inf`.
+/// Appends `value` in Go's shortest `%g` format: `0.001`, `20000`, `1.048576e+06`, `+Inf`.
 fn push_number(out: &mut String, value: f64) {
     let magnitude = value.abs();
     let written = if value.is_infinite() {
         out.write_str(if value > 0.0 { "+Inf" } else { "-Inf" })
     } else if magnitude < 1e6 && value.fract() == 0.0 {
-        // Most numbers are counts, and these are written several times as fast.
+        // Fast path: most values are small counts, and integers format several times faster than
+        // floats.
         write!(out, "{}", value as i32)
     } else if value.is_nan() || (1e-4..1e6).contains(&magnitude) {
         write!(out, "{}", value)
@@ -227,7 +232,7 @@ fn push_number(out: &mut String, value: f64) {
         };
         written.and_then(|()| write!(out, "{sign}{digits:0>2}"))
     };
-    written.expect("a string takes all");
+    written.expect("writing to a `String` cannot fail");
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! What etcd counts for each gRPC method: calls started, calls handled by code, messages either way.
+//! etcd's per-method gRPC metrics: calls started, calls handled by status code, and messages sent
+//! and received.
 //!
-//! Every method is there from the start with zeros, as dashboards rely on it.
+//! All series exist from startup with a value of zero, because dashboards rely on them.
 
 use super::value::{Buckets, Counter, Histogram};
 pub use crate::rpc::MethodType;
@@ -16,14 +17,14 @@ impl MethodType {
     }
 }
 
-/// One counted method.
+/// A gRPC method for which metrics are recorded.
 #[derive(Clone, Copy, Debug)]
 pub struct Method {
-    /// With its package.
+    /// The service name, including its package, such as `etcdserverpb.KV`.
     pub service: &'static str,
-    /// Its name.
+    /// The method name, such as `Put`.
     pub name: &'static str,
-    /// How messages flow.
+    /// Whether the method is unary or streaming.
     pub kind: MethodType,
 }
 
@@ -37,7 +38,7 @@ impl Method {
     }
 }
 
-/// The methods that etcd presets.
+/// The methods whose metrics etcd registers at startup.
 pub const METHODS: [Method; Rpc::METERED_COUNT] = {
     let mut methods = [Method::from_rpc(Rpc::from_index(0)); Rpc::METERED_COUNT];
     let mut position = 1;
@@ -48,7 +49,7 @@ pub const METHODS: [Method; Rpc::METERED_COUNT] = {
     methods
 };
 
-/// The names of gRPC's codes, by number.
+/// The names of the gRPC status codes, indexed by code.
 pub const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -69,12 +70,13 @@ pub const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Where in [`METHODS`] a path such as `/etcdserverpb.KV/Put` is; none for methods that are not counted.
+/// Returns the index in [`METHODS`] of a path such as `/etcdserverpb.KV/Put`, or `None` if the
+/// method has no metrics.
 pub fn method_index(path: &str) -> Option<usize> {
     Rpc::from_path(path)?.metrics_index()
 }
 
-/// The bounds of `grpc_server_handling_seconds`.
+/// The buckets of `grpc_server_handling_seconds`.
 const HANDLING_BUCKETS: Buckets = Buckets {
     bounds: &[
         0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
@@ -82,18 +84,18 @@ const HANDLING_BUCKETS: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// The numbers of one method.
+/// The metrics of one gRPC method.
 #[derive(Debug)]
 pub struct MethodMetrics {
-    /// Calls that began.
+    /// The number of calls started.
     pub started: Counter,
-    /// Calls that ended, by the number of their code.
+    /// The number of calls completed, indexed by status code.
     pub handled: [Counter; CODES.len()],
-    /// Messages from clients.
+    /// The number of messages received from clients.
     pub received: Counter,
-    /// Messages to clients.
+    /// The number of messages sent to clients.
     pub sent: Counter,
-    /// How long calls took; only with `--metrics=extensive`.
+    /// The call latency, recorded only with `--metrics=extensive`.
     pub handling: Option<Histogram>,
 }
 
@@ -108,7 +110,7 @@ impl MethodMetrics {
         }
     }
 
-    /// Notes the end of a call with the code of this number; what is no code counts as unknown.
+    /// Records a completed call. An invalid status code is counted as `Unknown`.
     pub fn end(&self, code: i32, latency: std::time::Duration) {
         const UNKNOWN: usize = 2;
         let code = usize::try_from(code)

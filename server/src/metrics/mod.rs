@@ -1,16 +1,18 @@
-//! The numbers that a member tells about itself, under etcd's names.
+//! Prometheus metrics, under etcd's metric names.
 //!
-//! Owns the numbers and the text of `/metrics`; [`exposition`] writes the classic Prometheus format byte for byte as
-//! etcd's library does, which the crates for Rust do not (they rename counters or print numbers differently). What
-//! the member knows anyway (leader, revisions, sizes) is not counted here but given as [`Gauges`] at a scrape.
+//! [`exposition`] writes the Prometheus text format byte for byte as etcd's Go client does. The
+//! existing Rust crates do not: they rename counters or format numbers differently. State that the
+//! member already tracks (leader, revisions, sizes) is not duplicated here, but passed in as
+//! [`Gauges`] on each scrape.
 //!
 //! ```text
 //! IO threads ──► ThreadMetrics, one each ──┐
-//! consensus, log, peers ──► Metrics ──────┼──► render(Gauges) ──► text
-//! the member's status ──► Gauges ─────────┘
+//! consensus, WAL, peers ──► Metrics ───────┼──► render(Gauges) ──► text
+//! the member's status ──► Gauges ──────────┘
 //! ```
 //!
-//! Hot numbers are kept once for each IO thread, so that no two threads write to one cache line; a scrape adds them up.
+//! Hot-path metrics are sharded per IO thread to avoid cache line contention, and are summed on
+//! each scrape.
 
 mod backups;
 mod clients;
@@ -35,7 +37,7 @@ pub use self::backups::BackupMetrics;
 pub use self::clients::{Client, Cost, Costs};
 pub use self::exposition::CONTENT_TYPE;
 pub use self::grpc::{CODES, METHODS, Method, MethodMetrics, MethodType, method_index};
-/// The name that these had before.
+/// An alias of [`ThreadMetrics`], kept for compatibility.
 pub use self::per_thread::ThreadMetrics as CoreMetrics;
 pub use self::per_thread::{REQUEST_TYPES, ThreadMetrics};
 pub use self::render::render_start;
@@ -43,7 +45,7 @@ pub use self::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
 pub use self::work::WorkMetrics;
 pub use crate::process::file_descriptor_limit;
 
-/// Bounds from 1 ms to 8 s.
+/// Exponential latency buckets from 1 ms to 8 s.
 const FROM_1_MS: Buckets = Buckets {
     bounds: &[
         0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096,
@@ -52,7 +54,7 @@ const FROM_1_MS: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// Bounds from 100 µs to 3 s.
+/// Exponential latency buckets from 100 µs to 3 s.
 const FROM_100_US_TO_3_S: Buckets = Buckets {
     bounds: &[
         0.0001, 0.0002, 0.0004, 0.0008, 0.0016, 0.0032, 0.0064, 0.0128, 0.0256, 0.0512, 0.1024,
@@ -61,7 +63,7 @@ const FROM_100_US_TO_3_S: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// Bounds from 10 ms to 164 s.
+/// Exponential latency buckets from 10 ms to 164 s.
 const FROM_10_MS: Buckets = Buckets {
     bounds: &[
         0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 81.92,
@@ -70,64 +72,65 @@ const FROM_10_MS: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// Bounds from 100 ms to 51 s.
+/// Exponential latency buckets from 100 ms to 51 s.
 const FROM_100_MS_TO_51_S: Buckets = Buckets {
     bounds: &[0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2],
     unit: 1e-9,
 };
 
-/// What never changes while a member runs.
+/// The member's properties that stay constant while it runs.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// This member.
+    /// This member's ID.
     pub member: MemberId,
-    /// Which features are on.
+    /// The feature gates, exported as `etcd_server_feature_enabled`.
     pub gates: FeatureGates,
-    /// `--metrics=extensive`.
+    /// Whether to record a latency histogram for each gRPC method (`--metrics=extensive`).
     pub extensive: bool,
 }
 
-/// All numbers of one member; shared by all its threads.
+/// All metrics of one member, shared by all of its threads.
 #[derive(Debug)]
 pub struct Metrics {
     identity: Identity,
     threads: ThreadShards,
-    /// What is done behind the services.
+    /// Metrics of background work: applying entries, compaction, snapshots and backups.
     pub work: WorkMetrics,
-    /// What holds the member up.
+    /// Health indicators, such as startup phases, fsync stalls, memory use and CPU wait time.
     pub vitals: Arc<Vitals>,
 
-    /// How long syncs of the log took.
+    /// The latency of WAL fsyncs.
     pub wal_fsync: Histogram,
-    /// How long writes to the log took, without their sync.
+    /// The latency of WAL writes, excluding the fsync.
     pub wal_write: Histogram,
-    /// How long checkpoints took.
+    /// The time to write a checkpoint.
     pub checkpoint: Histogram,
-    /// How long parts of a checkpoint took to become durable, a mebibyte each; what etcd calls a commit of its backend.
+    /// The time to flush each 1 MiB chunk of a checkpoint, exported as etcd's backend commit
+    /// duration.
     pub commit: Histogram,
 
-    /// Proposals of this member that were not applied.
+    /// The number of this member's proposals that failed to be applied.
     pub proposals_failed: Counter,
-    /// Linearizable reads that failed.
+    /// The number of failed linearizable reads.
     pub read_indexes_failed: Counter,
-    /// Linearizable reads that took too long.
+    /// The number of slow linearizable reads.
     pub read_indexes_slow: Counter,
 
-    /// How long hashes of the whole store took.
+    /// The duration of `Hash` requests, which hash the whole store.
     pub hash: Histogram,
-    /// How long hashes of a revision took.
+    /// The duration of `HashKV` requests, which hash the keys up to a revision.
     pub hash_revision: Histogram,
 
-    /// `/health` answered well.
+    /// The number of successful `/health` checks.
     pub health_success: Counter,
-    /// `/health` answered badly.
+    /// The number of failed `/health` checks.
     pub health_failures: Counter,
     health_checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheck>>,
 
     peers: Mutex<BTreeMap<MemberId, Arc<PeerMetrics>>>,
 }
 
-/// The results of one health check.
+/// The result counts of one `/livez` or `/readyz` check.
 #[derive(Clone, Copy, Debug, Default)]
 struct HealthCheck {
     succeeded: u64,
@@ -135,39 +138,39 @@ struct HealthCheck {
     last_succeeded: bool,
 }
 
-/// The numbers of the link to one peer.
+/// Metrics of the connection to one peer.
 #[derive(Debug)]
 pub struct PeerMetrics {
-    /// Bytes of messages sent.
+    /// The total size of the messages sent, in bytes.
     pub sent_bytes: Counter,
-    /// Bytes of messages received.
+    /// The total size of the messages received, in bytes.
     pub received_bytes: Counter,
-    /// Messages that could not be sent.
+    /// The number of failures to send a message.
     pub sent_failures: Counter,
-    /// Messages that could not be received.
+    /// The number of failures to receive a message.
     pub received_failures: Counter,
-    /// How often the link was lost.
+    /// The number of times that the peer was disconnected.
     pub disconnected: Counter,
-    /// 1 while the link works.
+    /// 1 while the peer is connected, otherwise 0.
     pub active: Gauge,
-    /// Round-trip times.
+    /// The round-trip time to the peer.
     pub round_trip: Histogram,
-    /// Images that go there.
+    /// Snapshot transfers to the peer.
     pub snapshots_sent: SnapshotMetrics,
-    /// Images that come from there.
+    /// Snapshot transfers from the peer.
     pub snapshots_received: SnapshotMetrics,
 }
 
-/// The images that went one way between this member and another.
+/// Metrics of the snapshot transfers with one peer, in one direction.
 #[derive(Debug)]
 pub struct SnapshotMetrics {
-    /// Those that arrived.
+    /// The number of successful transfers.
     pub succeeded: Counter,
-    /// Those that did not.
+    /// The number of failed transfers.
     pub failed: Counter,
-    /// Those that are on their way.
+    /// The number of transfers in progress.
     pub in_flight: Gauge,
-    /// How long those took that arrived.
+    /// The duration of successful transfers.
     pub duration: Histogram,
 }
 
@@ -183,13 +186,13 @@ impl Default for SnapshotMetrics {
 }
 
 impl SnapshotMetrics {
-    /// One sets out.
+    /// Records the start of a transfer. Pass the returned time to [`Self::end`].
     pub fn begin(&self) -> Instant {
         self.in_flight.add(1);
         Instant::now()
     }
 
-    /// And is there or not.
+    /// Records the result of a transfer that started at `started_at`.
     pub fn end(&self, started_at: Instant, succeeded: bool) {
         self.in_flight.add(-1);
         if succeeded {
@@ -200,22 +203,24 @@ impl SnapshotMetrics {
         }
     }
 
-    /// One sets out for this member; if it is dropped before its end, it has not arrived.
+    /// Records the start of an incoming transfer. Dropping the guard without calling `end` records
+    /// a failure.
     pub(crate) fn begin_receive(&self) -> SnapshotReceiveGuard<'_> {
         SnapshotReceiveGuard(Some((self, self.begin())))
     }
 
-    /// Whether there ever was one.
+    /// Whether any transfer has ever started.
     fn is_used(&self) -> bool {
         self.succeeded.value() + self.failed.value() > 0 || self.in_flight.value() > 0
     }
 }
 
-/// An image on its way here; one whose connection breaks has not arrived.
+/// Tracks an incoming snapshot transfer, and records a failure if it is dropped early, for example
+/// when the connection breaks.
 pub(crate) struct SnapshotReceiveGuard<'a>(Option<(&'a SnapshotMetrics, Instant)>);
 
 impl SnapshotReceiveGuard<'_> {
-    /// It is there or not.
+    /// Records the result of the transfer.
     pub(crate) fn end(mut self, succeeded: bool) {
         self.finish(succeeded);
     }
@@ -249,63 +254,63 @@ impl Default for PeerMetrics {
     }
 }
 
-/// What the member knows at the moment of a scrape. A field without a value is left out of the text.
+/// The member's state at the time of a scrape. Fields that are `None` are omitted from the output.
 #[derive(Clone, Debug, Default)]
 pub struct Gauges {
-    /// Whether a leader is known.
+    /// Whether this member knows a leader.
     pub has_leader: bool,
-    /// Whether it is this member.
+    /// Whether this member is the leader.
     pub is_leader: bool,
     /// Whether this member is a learner.
     pub is_learner: bool,
-    /// Leaders seen so far.
+    /// The number of leader changes that this member has seen.
     pub leader_changes: Option<u64>,
-    /// The cluster version as `3.7.0`, once decided.
+    /// The cluster version, such as `3.7.0`, once it has been set.
     pub cluster_version: Option<String>,
     /// The commit index.
     pub committed: u64,
     /// The applied index.
     pub applied: u64,
-    /// The last entry of the log.
+    /// The index of the last Raft log entry.
     pub last: u64,
-    /// Its term.
+    /// The term of the last Raft log entry.
     pub last_term: u64,
-    /// Proposals that wait.
+    /// The number of proposals waiting to be committed and applied.
     pub proposals_pending: u64,
-    /// The effective quota; what etcd tells when there is none is 0.
+    /// The effective quota in bytes. A disabled quota is exported as 0, as in etcd.
     pub quota_bytes: i64,
-    /// Bytes counted against the quota.
+    /// The database size that counts against the quota, in bytes.
     pub db_bytes: i64,
-    /// Those that are in use.
+    /// The part of `db_bytes` that is in use.
     pub db_bytes_in_use: i64,
     /// The current revision.
     pub revision: i64,
     /// The last compacted revision; -1 when there was no compaction.
     pub compact_revision: i64,
-    /// The revision of users, roles and the switch.
+    /// The auth revision, which tracks changes to users, roles and whether auth is enabled.
     pub auth_revision: u64,
-    /// Keys that exist.
+    /// The number of live keys.
     pub keys: Option<u64>,
-    /// Watch streams that are open.
+    /// The number of open watch streams.
     pub watch_streams: Option<u64>,
-    /// Watchers on them.
+    /// The number of watchers across all streams.
     pub watchers: Option<u64>,
-    /// Watchers that lag.
+    /// The number of watchers that are behind the current revision.
     pub slow_watchers: Option<u64>,
-    /// Events that wait for their streams.
+    /// The number of events waiting to be sent to watchers.
     pub events_pending: u64,
-    /// By how many revisions the last watcher lags.
+    /// The number of revisions by which the slowest watcher is behind.
     pub watch_lag: u64,
-    /// Inputs that wait for the node.
+    /// The number of inputs queued for the consensus thread.
     pub consensus_waiting: u64,
-    /// All members, this one included.
+    /// The IDs of all members, including this member.
     pub members: Vec<MemberId>,
-    /// Alarms that are raised: the member, and the alarm's name.
+    /// The active alarms, as (member, alarm name).
     pub alarms: Vec<(MemberId, &'static str)>,
 }
 
 impl Metrics {
-    /// Numbers that start at zero.
+    /// Creates the metrics, with all values at zero.
     pub fn new(identity: Identity) -> Self {
         Self {
             threads: ThreadShards::new(identity.extensive),
@@ -328,29 +333,31 @@ impl Metrics {
         }
     }
 
-    /// The same, of a member whose start is being watched already.
+    /// Uses an existing `vitals`, which has been recording since the start of the process.
     #[must_use]
     pub fn with_vitals(self, vitals: Arc<Vitals>) -> Self {
         Self { vitals, ..self }
     }
 
-    /// The numbers of the calling thread.
+    /// Returns the calling thread's metrics shard.
     pub fn thread(&self) -> &ThreadMetrics {
         self.threads.current()
     }
 
-    /// The same by the name that it had before.
+    /// An alias of [`Self::thread`], kept for compatibility.
     pub fn core(&self) -> &ThreadMetrics {
         self.thread()
     }
 
-    /// The numbers of the link to `peer`; keep the handle.
+    /// Returns the metrics for `peer`, creating them if needed. This takes a lock, so callers
+    /// should cache the handle.
     pub fn peer(&self, peer: MemberId) -> Arc<PeerMetrics> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(peers.entry(peer).or_default())
     }
 
-    /// Notes the result of the check `name` of `/livez` or `/readyz`.
+    /// Records the result of the check `name`. `kind` identifies the endpoint, `/livez` or
+    /// `/readyz`.
     pub fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
         let mut checks = self
             .health_checks

@@ -1,4 +1,4 @@
-//! The numbers of one IO thread: those that every request touches.
+//! Hot-path request metrics, sharded per IO thread to avoid contention.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use super::grpc::{METHODS, MethodMetrics, method_index};
 use super::value::{Buckets, Counter, Histogram};
 use super::{FROM_1_MS, HistogramSnapshot};
 
-/// The label `type` of `etcd_server_request_duration_seconds`.
+/// The values of the `type` label of `etcd_server_request_duration_seconds`.
 pub const REQUEST_TYPES: [&str; 32] = [
     "Range",
     "ReadonlyTxn",
@@ -46,12 +46,13 @@ pub const REQUEST_TYPES: [&str; 32] = [
     "Unknown",
 ];
 
-/// More distinct versions than this are counted as unknown: a client chooses the text.
+/// Bounds the cardinality of the client-controlled version label. Further versions are counted as
+/// "unknown".
 const CLIENT_VERSIONS_MAX: usize = 64;
-/// And longer ones are not kept.
+/// Longer client version strings are counted as "unknown".
 const CLIENT_VERSION_BYTES_MAX: usize = 64;
 
-/// Bounds from 100 µs to 52 s.
+/// Exponential latency buckets from 100 µs to 52 s.
 pub(super) const FROM_100_US: Buckets = Buckets {
     bounds: &[
         0.0001, 0.0002, 0.0004, 0.0008, 0.0016, 0.0032, 0.0064, 0.0128, 0.0256, 0.0512, 0.1024,
@@ -60,30 +61,30 @@ pub(super) const FROM_100_US: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// The numbers that one thread writes.
+/// One thread's shard of the hot-path metrics.
 #[derive(Debug)]
 pub struct ThreadMetrics {
-    /// Bytes from gRPC clients, frames included.
+    /// The number of bytes received from gRPC clients, including framing.
     pub client_received_bytes: Counter,
-    /// Bytes to gRPC clients, frames included.
+    /// The number of bytes sent to gRPC clients, including framing.
     pub client_sent_bytes: Counter,
-    /// Ranges that were read, those of transactions that only read included.
+    /// The number of range reads, including those in read-only transactions.
     pub ranges: Counter,
-    /// Events handed to watch streams.
+    /// The number of events sent to watch streams.
     pub events: Counter,
-    /// How long responses with events took to be made.
+    /// The time to build a watch response that contains events.
     pub watch_response: Histogram,
-    /// The same for each of their events.
+    /// The time to build a watch response, divided by its number of events.
     pub watch_event: Histogram,
-    /// How long answers to creations and cancellations took to be made.
+    /// The time to build the response to a watch create or cancel request.
     pub watch_control: Histogram,
-    /// How long progress notifications took to be made.
+    /// The time to build a watch progress notification.
     pub watch_progress: Histogram,
-    /// Requests of watch streams that could not be read.
+    /// The number of failures to receive a request on a watch stream.
     pub watch_broken: Counter,
-    /// Requests of keep-alive streams that could not be read.
+    /// The number of failures to receive a request on a lease keep-alive stream.
     pub keep_alive_broken: Counter,
-    /// What its clients cost.
+    /// The resources consumed by each client of this thread.
     pub costs: Arc<Costs>,
     methods: Vec<MethodMetrics>,
     request_duration: Vec<[Histogram; 2]>,
@@ -116,26 +117,28 @@ impl ThreadMetrics {
         }
     }
 
-    /// The method with this index of [`method_index`].
+    /// Returns a method's metrics, given its index from [`method_index`].
     pub fn method(&self, index: usize) -> &MethodMetrics {
         &self.methods[index]
     }
 
-    /// The method with a path such as `/etcdserverpb.KV/Put`, if it is counted.
+    /// Returns the metrics for a path such as `/etcdserverpb.KV/Put`, or `None` if the method has
+    /// none.
     pub fn method_at(&self, path: &str) -> Option<&MethodMetrics> {
         method_index(path).map(|index| self.method(index))
     }
 
-    /// Notes how long a request of this type (one of [`REQUEST_TYPES`]) took from its arrival to its answer.
+    /// Records a request's latency from arrival to response. `request_type` must be one of
+    /// [`REQUEST_TYPES`].
     pub fn request_done(&self, request_type: &str, succeeded: bool, latency: Duration) {
         let index = REQUEST_TYPES
             .iter()
             .position(|known| *known == request_type);
-        let index = index.expect("request types are named by the table");
+        let index = index.expect("the request type is listed in `REQUEST_TYPES`");
         self.request_duration[index][usize::from(succeeded)].observe(latency);
     }
 
-    /// Notes a response of a watch stream: how many events it has, and how long it took to be made.
+    /// Records a watch response: its number of events and the time taken to build it.
     pub fn record_watch_response(&self, events: usize, is_control: bool, latency: Duration) {
         if events > 0 {
             self.events.add(events as u64);
@@ -148,12 +151,12 @@ impl ThreadMetrics {
         }
     }
 
-    /// Notes how long a read of the store took.
+    /// Records the latency of a range read from the store.
     pub fn range_done(&self, succeeded: bool, latency: Duration) {
         self.range_duration[usize::from(succeeded)].observe(latency);
     }
 
-    /// Notes a request of a client that says it has this API version; `kind` is `unary` or `stream`.
+    /// Counts a request by the API version that the client reported. `kind` is `unary` or `stream`.
     pub fn client_request(&self, version: Option<&str>, kind: &'static str) {
         let mut requests = self
             .client_requests
@@ -176,16 +179,16 @@ impl ThreadMetrics {
     }
 }
 
-/// More threads than this share numbers, which is right but slower.
+/// The number of shards. Additional threads share shards, which is correct but slower.
 const THREADS_MAX: usize = 16;
 
-/// Threads that have asked for their numbers.
+/// The number of threads that have been assigned a shard, process-wide.
 static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
-/// The numbers of all threads of one member.
+/// The per-thread metric shards of one member.
 #[derive(Debug)]
 pub(super) struct ThreadShards {
-    // Boxes of their own, so that two threads do not meet in one cache line.
+    // Each shard is boxed separately to avoid false sharing.
     shards: [Box<ThreadMetrics>; THREADS_MAX],
 }
 
@@ -196,7 +199,7 @@ impl ThreadShards {
         }
     }
 
-    /// Those of the calling thread: they are dealt out in the order in which threads come.
+    /// Returns the calling thread's shard. Shards are assigned round-robin on first use.
     pub(super) fn current(&self) -> &ThreadMetrics {
         thread_local! {
             static SHARD_INDEX: usize = NEXT_SHARD.fetch_add(1, Ordering::Relaxed) % THREADS_MAX;
@@ -204,12 +207,12 @@ impl ThreadShards {
         &self.shards[SHARD_INDEX.with(|index| *index)]
     }
 
-    /// Those that were dealt out; the others are all zeros.
+    /// Returns the shards that have been assigned to a thread. All other shards are still zero.
     fn assigned(&self) -> &[Box<ThreadMetrics>] {
         &self.shards[..NEXT_SHARD.load(Ordering::Relaxed).clamp(1, THREADS_MAX)]
     }
 
-    /// The sum of a counter over all threads.
+    /// Sums a counter over all shards.
     pub(super) fn sum(&self, counter: impl Fn(&ThreadMetrics) -> &Counter) -> u64 {
         self.assigned()
             .iter()
@@ -217,7 +220,7 @@ impl ThreadShards {
             .sum()
     }
 
-    /// A histogram over all threads.
+    /// Merges a histogram over all shards.
     pub(super) fn histogram(
         &self,
         histogram: impl Fn(&ThreadMetrics) -> &Histogram,
@@ -226,12 +229,12 @@ impl ThreadShards {
             .assigned()
             .iter()
             .map(|thread| histogram(thread).snapshot());
-        let mut total = snapshots.next().expect("there are threads");
+        let mut total = snapshots.next().expect("at least one shard is assigned");
         snapshots.for_each(|snapshot| total.add(&snapshot));
         total
     }
 
-    /// The durations of requests with this number in [`REQUEST_TYPES`].
+    /// Returns the request latencies for an index into [`REQUEST_TYPES`].
     pub(super) fn request_duration(
         &self,
         request_type: usize,
@@ -240,29 +243,30 @@ impl ThreadShards {
         self.histogram(|thread| &thread.request_duration[request_type][usize::from(succeeded)])
     }
 
-    /// The durations of reads.
+    /// Returns the latencies of range reads.
     pub(super) fn range_duration(&self, succeeded: bool) -> HistogramSnapshot {
         self.histogram(|thread| &thread.range_duration[usize::from(succeeded)])
     }
 
-    /// The durations of a method's calls, if they are measured.
+    /// Returns a gRPC method's latencies, or `None` without `--metrics=extensive`.
     pub(super) fn handling(&self, method: usize) -> Option<HistogramSnapshot> {
         self.shards[0].methods[method].handling.as_ref()?;
         Some(self.histogram(|thread| {
             thread.methods[method]
                 .handling
                 .as_ref()
-                .expect("all threads measure alike")
+                .expect("all shards have the same `extensive` setting")
         }))
     }
 
-    /// The clients that cost the most, and for how long that was counted; `now` counts from the start.
+    /// Returns the most expensive clients and the length of the measurement window. `now` is the
+    /// time since startup.
     pub(super) fn top_clients(&self, now: Duration) -> (Vec<(Arc<Client>, Cost)>, Duration) {
         let costs = self.assigned().iter().map(|thread| &*thread.costs);
         clients::top_clients(costs, now)
     }
 
-    /// Requests by client version and kind.
+    /// Returns the request counts by client API version and RPC kind.
     pub(super) fn client_requests(&self) -> BTreeMap<(String, &'static str), u64> {
         let mut total = BTreeMap::new();
         for thread in self.assigned() {

@@ -1,71 +1,74 @@
-//! The three kinds of numbers: they are written from any thread with single atomic adds and read at a scrape.
+//! Lock-free counters, gauges and histograms. Any thread can update them with relaxed atomic
+//! operations, and a scrape reads them.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// One more.
+    /// Adds one to the counter.
     pub fn increment(&self) {
         self.add(1);
     }
 
-    /// Some more.
+    /// Adds `amount` to the counter.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// The sum so far.
+    /// Returns the current count.
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Goes up and down.
+/// A value that can increase and decrease.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicI64);
 
 impl Gauge {
-    /// Replaces the value.
+    /// Sets the gauge to `value`.
     pub fn set(&self, value: i64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
-    /// Adds to it; negative to take away.
+    /// Adds `amount`, which may be negative, to the gauge.
     pub fn add(&self, amount: i64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// The value now.
+    /// Returns the current value.
     pub fn value(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The upper bounds of a histogram's buckets: `first`, `first * factor`, …, in the unit that the metric is shown in.
+/// The bucket layout of a histogram.
 #[derive(Clone, Copy, Debug)]
 pub struct Buckets {
-    /// The bounds, without the last one, which is infinite.
+    /// The inclusive upper bounds in the exported unit, in ascending order. The final `+Inf` bucket
+    /// is implicit.
     pub bounds: &'static [f64],
-    /// How much one observed unit (a nanosecond, or one of what is counted) is in the shown unit.
+    /// The factor that converts observed units to the exported unit, such as `1e-9` for nanoseconds
+    /// to seconds.
     pub unit: f64,
 }
 
-/// How often which values were seen.
+/// A histogram with fixed buckets.
 #[derive(Debug)]
 pub struct Histogram {
     buckets: Buckets,
-    /// One for each bound and one for what is above all of them; not cumulative.
+    /// The count for each bound, followed by the `+Inf` bucket. The counts are not cumulative.
     counts: Box<[AtomicU64]>,
-    /// In observed units, which wraps after 584 years of nanoseconds.
+    /// The sum of all observations, in observed units. For nanoseconds, it wraps after 584 years.
     sum: AtomicU64,
 }
 
 impl Histogram {
-    /// One that has seen nothing.
+    /// Creates an empty histogram.
     pub fn new(buckets: Buckets) -> Self {
         let counts = (0..=buckets.bounds.len())
             .map(|_| AtomicU64::new(0))
@@ -77,12 +80,12 @@ impl Histogram {
         }
     }
 
-    /// Notes a duration, for histograms of time.
+    /// Records a duration, in nanoseconds.
     pub fn observe(&self, duration: Duration) {
         self.observe_units(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Notes a value in observed units.
+    /// Records a value in observed units, before scaling by [`Buckets::unit`].
     pub fn observe_units(&self, units: u64) {
         let scaled = units as f64 * self.buckets.unit;
         let bucket = self.buckets.bounds.partition_point(|bound| *bound < scaled);
@@ -90,7 +93,7 @@ impl Histogram {
         self.sum.fetch_add(units, Ordering::Relaxed);
     }
 
-    /// What was seen so far.
+    /// Returns a copy of the current counts and sum.
     pub fn snapshot(&self) -> HistogramSnapshot {
         HistogramSnapshot {
             buckets: self.buckets,
@@ -104,19 +107,19 @@ impl Histogram {
     }
 }
 
-/// A histogram at one moment; those of several threads add up.
+/// A point-in-time copy of a [`Histogram`]. Copies from several threads can be merged.
 #[derive(Clone, Debug)]
 pub struct HistogramSnapshot {
-    /// The bounds.
+    /// The bucket layout.
     pub buckets: Buckets,
-    /// One for each bound and one above; not cumulative.
+    /// The count for each bound, followed by the `+Inf` bucket. The counts are not cumulative.
     pub counts: Vec<u64>,
-    /// In observed units.
+    /// The sum of all observations, before scaling by [`Buckets::unit`].
     pub sum: u64,
 }
 
 impl HistogramSnapshot {
-    /// Adds another one with the same bounds.
+    /// Merges `other`, which must have the same buckets, into this histogram.
     pub fn add(&mut self, other: &Self) {
         assert_eq!(
             self.counts.len(),
@@ -129,7 +132,7 @@ impl HistogramSnapshot {
         self.sum = self.sum.wrapping_add(other.sum);
     }
 
-    /// How many values were seen.
+    /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }

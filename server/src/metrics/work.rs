@@ -1,4 +1,5 @@
-//! The numbers of the threads behind the services: the node's own counts, applied requests, compactions, snapshots.
+//! Metrics of background work: the node's counters, apply latency, compaction, defragmentation and
+//! snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +12,8 @@ use super::per_thread::FROM_100_US;
 use super::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
 use super::{FROM_1_MS, FROM_100_MS_TO_51_S};
 
-/// What etcd calls the requests that are applied, the frequent ones first.
+/// etcd's values for the `op` label of the apply latency. The most frequent come first, because the
+/// lookup is linear.
 pub(super) const OPERATIONS: [&str; 30] = [
     "Put",
     "Txn",
@@ -45,10 +47,10 @@ pub(super) const OPERATIONS: [&str; 30] = [
     "unknown",
 ];
 
-/// Reasons for which promotions were refused that are told apart; the others are one.
+/// Bounds the number of distinct promotion failure reasons. Further reasons are counted as "other".
 const REASONS_MAX: usize = 32;
 
-/// Bounds from 10 ms to 655 s.
+/// Exponential latency buckets from 10 ms to 655 s.
 const FROM_10_MS_TO_655_S: Buckets = Buckets {
     bounds: &[
         0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 81.92,
@@ -57,7 +59,7 @@ const FROM_10_MS_TO_655_S: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// Bounds from 100 ms to 410 s.
+/// Exponential latency buckets from 100 ms to 410 s.
 const FROM_100_MS_TO_410_S: Buckets = Buckets {
     bounds: &[
         0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2, 102.4, 204.8, 409.6,
@@ -65,7 +67,7 @@ const FROM_100_MS_TO_410_S: Buckets = Buckets {
     unit: 1e-9,
 };
 
-/// Bounds from 100 ms to 820 s, shown in milliseconds.
+/// Exponential latency buckets from 100 ms to 820 s, exported in milliseconds.
 const FROM_100_MS_IN_MS: Buckets = Buckets {
     bounds: &[
         100.0, 200.0, 400.0, 800.0, 1600.0, 3200.0, 6400.0, 12_800.0, 25_600.0, 51_200.0,
@@ -74,7 +76,7 @@ const FROM_100_MS_IN_MS: Buckets = Buckets {
     unit: 1e-6,
 };
 
-/// The TTLs of leases, in seconds.
+/// Buckets for lease TTLs, in seconds.
 const LEASE_TTLS: Buckets = Buckets {
     bounds: &[
         1.0,
@@ -105,7 +107,7 @@ const LEASE_TTLS: Buckets = Buckets {
     unit: 1.0,
 };
 
-/// How many at once.
+/// Buckets for the number of items in a batch.
 const BATCH_SIZES: Buckets = Buckets {
     bounds: &[
         1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0,
@@ -113,48 +115,48 @@ const BATCH_SIZES: Buckets = Buckets {
     unit: 1.0,
 };
 
-/// What is done behind the services.
+/// Metrics of the work done outside the RPC handlers, such as applying entries and compaction.
 #[derive(Debug)]
 pub struct WorkMetrics {
     counts: Mutex<Counts>,
     applied: Vec<[Histogram; 2]>,
-    /// Requests that took longer than they should to be applied.
+    /// The number of requests that took longer than `--warning-apply-duration` to apply.
     pub slow_applies: Counter,
-    /// When the compaction that is under way was begun.
+    /// The start time of the compaction in progress.
     compaction_started_at: Mutex<Option<Instant>>,
-    /// How long compactions took.
+    /// The duration of compactions.
     pub compaction: Histogram,
-    /// When the last one ended, in seconds since 1970.
+    /// The end of the last compaction, as a Unix timestamp in seconds.
     pub compaction_ended: Gauge,
 
-    /// Inputs that the node took in one go.
+    /// The number of inputs that the node handled per batch.
     pub consensus_batch: Histogram,
-    /// Writes that one sync of the log covered.
+    /// The number of writes per WAL fsync (the group commit size).
     pub wal_batch: Histogram,
-    /// Bytes written to the log.
+    /// The number of bytes written to the WAL.
     pub wal_bytes: Counter,
 
-    /// How long calls for a defragmentation took, which write a checkpoint.
+    /// The duration of `Defragment` calls, each of which writes a checkpoint.
     defragmentation: Histogram,
-    /// How long each of them kept requests from being served: not at all.
+    /// The time for which each defragmentation blocked requests. Always zero in Quorate.
     defragmentation_blocking: Histogram,
-    /// Those that are under way.
+    /// The number of defragmentations in progress.
     defragmenting: Gauge,
 
-    /// Bytes of images that clients did not take in time, so that they went through a file.
+    /// The number of snapshot bytes spooled to a temporary file because the client read too slowly.
     pub backup_spilled: Counter,
-    /// Backups that make themselves.
+    /// Metrics of the built-in continuous backup.
     pub backups: BackupMetrics,
-    /// How long images took on their way to a client or a member, from when they were asked for.
+    /// The time from a snapshot request until the snapshot has been sent.
     pub image_sent: Histogram,
-    /// How long it took to store images that came.
+    /// The time to save a received snapshot.
     pub image_saved: Histogram,
-    /// How long the syncs of these took.
+    /// The time to fsync a received snapshot.
     pub image_synced: Histogram,
-    /// Received images that are being read or put in their place.
+    /// The number of received snapshots that are being loaded or installed.
     pub installing: Gauge,
 
-    /// Learners promoted here.
+    /// The number of learner promotions that succeeded on this member.
     pub promotions: Counter,
     promotions_refused: Mutex<BTreeMap<String, u64>>,
 }
@@ -188,8 +190,8 @@ impl Default for WorkMetrics {
 }
 
 impl WorkMetrics {
-    /// Shows what the node has counted; for the thread that drives it, after each batch. Answers how long a compaction
-    /// took that is over now.
+    /// Publishes the node's counters; the node's driver calls this after each batch. If a
+    /// compaction has just finished, returns its duration.
     pub fn publish(&self, counts: Counts) -> Option<Duration> {
         let before = std::mem::replace(
             &mut *self.counts.lock().unwrap_or_else(PoisonError::into_inner),
@@ -202,24 +204,25 @@ impl WorkMetrics {
         None
     }
 
-    /// What was published last.
+    /// Returns the most recently published counters.
     pub fn counts(&self) -> Counts {
         *self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a request that was applied, and whether that took longer than `slow`.
+    /// Records a request's apply latency, and counts it as slow if it exceeds `slow_threshold`.
     pub fn request_applied(&self, applied: &Applied, slow_threshold: Duration) {
         let index = OPERATIONS
             .iter()
             .position(|known| *known == applied.operation);
-        let index = index.expect("operations are named by the table");
+        let index = index.expect("the operation is listed in `OPERATIONS`");
         self.applied[index][usize::from(applied.succeeded)].observe(applied.took);
         if applied.took > slow_threshold {
             self.slow_applies.increment();
         }
     }
 
-    /// Notes that a defragmentation begins; it is under way until the note is dropped.
+    /// Records the start of a defragmentation, which counts as in progress until the guard is
+    /// dropped.
     pub fn defragment(&self) -> Defragmenting<'_> {
         self.defragmenting.add(1);
         Defragmenting {
@@ -228,17 +231,17 @@ impl WorkMetrics {
         }
     }
 
-    /// How long defragmentations took, and how many are under way.
+    /// Returns the durations of completed defragmentations, and the number in progress.
     pub(super) fn defragmentations(&self) -> (HistogramSnapshot, i64) {
         (self.defragmentation.snapshot(), self.defragmenting.value())
     }
 
-    /// How long defragmentations kept requests from being served.
+    /// Returns the times for which defragmentations blocked requests.
     pub(super) fn defragmentations_blocking(&self) -> HistogramSnapshot {
         self.defragmentation_blocking.snapshot()
     }
 
-    /// Notes that a learner was not promoted.
+    /// Counts a rejected learner promotion under `reason`.
     pub fn promotion_refused(&self, reason: &str) {
         let mut refused = self
             .promotions_refused
@@ -252,7 +255,7 @@ impl WorkMetrics {
         *refused.entry(reason.to_owned()).or_default() += 1;
     }
 
-    /// Refused promotions by their reasons.
+    /// Returns the number of rejected promotions for each reason.
     pub(super) fn promotions_refused(&self) -> BTreeMap<String, u64> {
         let refused = self
             .promotions_refused
@@ -261,12 +264,13 @@ impl WorkMetrics {
         refused.clone()
     }
 
-    /// The durations of one of [`OPERATIONS`].
+    /// Returns the apply latencies for an index into [`OPERATIONS`].
     pub(super) fn apply_duration(&self, operation: usize, succeeded: bool) -> HistogramSnapshot {
         self.applied[operation][usize::from(succeeded)].snapshot()
     }
 
-    /// Compactions that overlap are timed as one.
+    /// Tracks the start and end of compactions, and returns the duration when one ends. Overlapping
+    /// compactions are timed as one.
     fn time_compaction(&self, before: &Counts, now: &Counts) -> Option<Duration> {
         let mut started_at = self
             .compaction_started_at
@@ -287,7 +291,7 @@ impl WorkMetrics {
     }
 }
 
-/// A defragmentation that is under way.
+/// A guard that counts a defragmentation as in progress until it is dropped.
 #[derive(Debug)]
 pub struct Defragmenting<'a> {
     work: &'a WorkMetrics,
@@ -295,7 +299,7 @@ pub struct Defragmenting<'a> {
 }
 
 impl Defragmenting<'_> {
-    /// It came to its end.
+    /// Records that the defragmentation completed.
     pub fn done(self) {
         self.work.defragmentation.observe(self.started_at.elapsed());
         self.work.defragmentation_blocking.observe(Duration::ZERO);
@@ -308,12 +312,12 @@ impl Drop for Defragmenting<'_> {
     }
 }
 
-/// The granted TTLs as a histogram.
+/// Converts the node's counts of granted lease TTLs to a histogram.
 pub(super) fn lease_ttls(counts: &Counts) -> HistogramSnapshot {
     assert_eq!(
         LEASE_TTLS.bounds.len(),
         LEASE_TTL_BOUNDS,
-        "the node counts by the same bounds"
+        "the node must use the same TTL buckets"
     );
     HistogramSnapshot {
         buckets: LEASE_TTLS,
@@ -336,11 +340,15 @@ mod tests {
         };
         work.publish(counts(1, true));
         work.publish(counts(2, true));
-        assert_eq!(work.compaction.snapshot().count(), 0, "it goes on");
+        assert_eq!(
+            work.compaction.snapshot().count(),
+            0,
+            "the compaction is still in progress"
+        );
         work.publish(counts(2, false));
         assert_eq!(work.compaction.snapshot().count(), 1);
         assert!(work.compaction_ended.value() > 1_700_000_000);
-        // One that is over within a batch.
+        // A compaction that starts and finishes within one batch.
         work.publish(counts(3, false));
         assert_eq!(work.compaction.snapshot().count(), 2);
         work.publish(counts(3, false));

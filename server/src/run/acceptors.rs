@@ -1,4 +1,5 @@
-//! How clients come in: each listener hands its connections to the IO threads, by way of a handshake if they are for TLS.
+//! Accepts client connections and passes them to the IO threads, through the handshake thread for
+//! TLS.
 
 use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
 use tracing::warn;
@@ -12,24 +13,24 @@ use crate::io::{IoThreadSender, Traffic, assign_with_permit};
 use crate::log::lines;
 use crate::start_error::StartError;
 
-/// Through what clients come in.
+/// Starts the accept loops of the client and metrics listeners.
 pub(super) struct Acceptors {
     io_threads: Vec<IoThreadSender>,
     #[cfg(not(madsim))]
     secure: Option<(Handshakes, ClientTls)>,
 }
 
-/// Where the connections of one listener go.
+/// The thread that receives a listener's connections.
 enum Destination {
-    /// To an IO thread, as they come.
+    /// Connections go directly to an IO thread.
     Plain(Vec<IoThreadSender>),
-    /// To shake hands.
+    /// Connections go to the TLS handshake thread first.
     #[cfg(not(madsim))]
     Secure(Handshakes, ListenerTls),
 }
 
 impl Acceptors {
-    /// Doors that lead to these threads.
+    /// Starts the handshake thread if TLS is configured. No connections are accepted yet.
     pub(super) fn new(
         io_threads: Vec<IoThreadSender>,
         #[cfg(not(madsim))] security: Option<ClientTls>,
@@ -46,7 +47,7 @@ impl Acceptors {
         })
     }
 
-    /// Accepts clients of these listeners from now on.
+    /// Spawns an accept loop in `acceptors` for each of `listeners`.
     pub(super) fn start_accepting(
         &self,
         listeners: Vec<ClientListener>,

@@ -5,13 +5,14 @@
 
 use quorate_net::peer::limits::CONNECTIONS_MAX;
 
-/// etcd reserves as many.
+/// The minimum number of reserved descriptors, the same as etcd's reserve.
 const RESERVE_MIN: usize = 150;
 
-/// Covers the WAL segments of a database of 100 GB.
+/// The maximum number of reserved descriptors, enough for the WAL segments of a 100 GB database.
 const RESERVE_MAX: usize = 2048;
 
-/// More scrapers and probes than this are not plausible.
+/// The maximum number of metrics connections, which exceeds any plausible number of scrapers and
+/// probes.
 const METRICS_MAX: usize = 1024;
 
 /// The maximum number of connections for each class of listener.

@@ -1,4 +1,4 @@
-//! The disk of a member, before anything is read from it.
+//! Opens and locks the data and WAL directories before recovery.
 
 #[cfg(not(madsim))]
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
         );
         disk = disk.without_syncs();
     }
-    // First, because leftovers may be what keeps the disk full.
+    // Remove temporary files first, because they may be what keeps the disk full.
     checkpoint::remove_temporary_files(&mut disk).map_err(to_start_error)?;
     replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
@@ -113,7 +113,7 @@ fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
     })
 }
 
-/// The log lies in the data directory unless `--wal-dir` says otherwise.
+/// Returns the WAL options. The WAL is in the data directory unless `--wal-dir` is set.
 pub(super) fn wal_options(config: &Config, tuning: Tuning) -> Result<wal::Options, StartError> {
     let Some(directory) = &config.dedicated_wal_dir else {
         return Ok(wal::Options {

@@ -1,4 +1,4 @@
-//! The sockets of a member, which are bound before its disk is touched.
+//! Binds a member's listening sockets. This happens before the data directory is opened.
 
 use quorate_net::rt::{Bound, ConnectionLimit};
 #[cfg(not(madsim))]
@@ -11,10 +11,10 @@ use crate::io::Traffic;
 use crate::io::listener;
 use crate::start_error::StartError;
 
-/// Everything that is bound before the disk is touched.
+/// All listening sockets of a member, and their connection limits.
 pub(super) struct Listeners {
     pub(super) clients: Vec<ClientListener>,
-    /// Each with whether it is for TLS.
+    /// The bound peer sockets, each with a flag that is true if it serves TLS.
     pub(super) peers: Vec<(Bound, bool)>,
     /// The connection limit of each peer listener.
     pub(super) peer_connections_max: usize,
@@ -22,15 +22,16 @@ pub(super) struct Listeners {
     pub(super) metrics_limit: ConnectionLimit,
 }
 
-/// A socket for clients.
+/// A listening socket for client or metrics traffic.
 pub(super) struct ClientListener {
     pub(super) bound: Bound,
     pub(super) traffic: Traffic,
-    /// What it was made for; another URL may be for the same address.
+    /// The URL that the socket was bound for. A second URL with the same address may share the
+    /// socket.
     pub(super) url: Url,
-    /// Whether it carries plain text.
+    /// Whether the socket accepts plaintext connections.
     pub(super) is_plain: bool,
-    /// Whether it carries TLS.
+    /// Whether the socket accepts TLS connections.
     pub(super) is_secure: bool,
 }
 
@@ -71,7 +72,8 @@ impl Listeners {
     }
 }
 
-/// Binds a socket for clients, unless there is one that carries the other of plain text and TLS.
+/// Binds a listener for `url`. If one already exists for the same address and traffic, it is
+/// reused, so one port can serve both plaintext and TLS.
 async fn add_client(
     config: &Config,
     clients: &mut Vec<ClientListener>,
@@ -122,7 +124,8 @@ async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
     })
 }
 
-/// Whether a URL binds `port` on one IPv6 address, which a dual-stack `0.0.0.0` would conflict with.
+/// Whether a URL binds `port` on one IPv6 address, which a dual-stack `0.0.0.0` would conflict
+/// with.
 #[cfg(not(madsim))]
 fn has_ipv6_listener(config: &Config, port: u16) -> bool {
     let lists = [

@@ -1,11 +1,11 @@
-//! One member from its start to its end.
+//! The lifecycle of a member, from startup to shutdown.
 //!
 //! ```text
-//!   bind ─► begin (disk) ─► threads: log, checkpoints, consensus, peers, IO threads
-//!        ─► published ─► accept clients ─► signal ─► hand over, checkpoint ─► end in reverse
+//! bind listeners ─► recover or bootstrap ─► start threads ─► publish name and client URLs
+//!   ─► accept clients ─► signal ─► transfer leadership, checkpoint ─► stop threads
 //! ```
 //!
-//! The main thread accepts connections and waits for signals; everything else has a thread of its own.
+//! The main thread accepts connections and waits for signals. All other work has its own threads.
 
 mod acceptors;
 mod descriptors;
@@ -47,7 +47,7 @@ use crate::vitals::Watchdog;
 #[cfg(not(madsim))]
 use crate::{certificates, client_security};
 
-/// Runs a member until a signal or its own end.
+/// Runs a member until it receives a signal or stops itself.
 #[cfg(not(madsim))]
 pub fn run(config: &Config, arguments: &[String]) -> Result<(), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -72,7 +72,7 @@ pub fn run(config: &Config, arguments: &[String]) -> Result<(), StartError> {
     })
 }
 
-/// Runs a member on a simulated machine until it is asked to stop or ends by itself.
+/// Runs a member on a simulated machine until it receives a signal or stops itself.
 #[cfg(madsim)]
 pub async fn run<D>(config: Config, tuning: Tuning, disk: D) -> Result<(), StartError>
 where
@@ -123,7 +123,7 @@ async fn run_on<D: SharedDisk>(
     lines::starting(config, initialized);
     let beginning = tokio::select! {
         bootstrapped = bootstrap::open_or_create(config, &wire, disk.clone(), wal_settings, start) => bootstrapped?,
-        // The other first members may never come.
+        // Stay interruptible, because bootstrap may wait forever for the other initial members.
         name = signals.next() => {
             lines::received_signal(name);
             return Ok(());
@@ -172,7 +172,8 @@ async fn run_on<D: SharedDisk>(
         if let Some(startup_server) = startup_server {
             startup_server.close().await;
         }
-        // Whether the member lives does not depend on others.
+        // Serve metrics before joining the cluster, because liveness probes must not depend on
+        // other members.
         acceptor_set.start_accepting(metrics, &listeners.metrics_limit, &mut acceptors)?;
         wait_until_published(member.event_loop.state()).await;
         lines::published(metadata.member, metadata.cluster, config);
@@ -183,7 +184,7 @@ async fn run_on<D: SharedDisk>(
         lines::started(&start.phase_durations());
         #[cfg(not(madsim))]
         quorate_daemon::notify::ready();
-        // They never end by themselves.
+        // The accept loops never return, so this waits until shutdown cancels it.
         while acceptors.join_next().await.is_some() {}
         Ok::<_, StartError>(())
     };
@@ -228,5 +229,5 @@ async fn run_on<D: SharedDisk>(
 async fn wait_until_published(state: &Arc<ServerState>) {
     let mut status = state.watch_status();
     let known = status.wait_for(|status| status.is_published).await;
-    known.expect("the state lives as long as this borrow");
+    known.expect("the borrowed state keeps the sender alive");
 }

@@ -1,4 +1,6 @@
-//! Answers on the metrics listeners until the member itself does: reading much data keeps the main thread busy for minutes.
+//! A temporary HTTP server that serves health probes on the metrics listeners during startup.
+//!
+//! It has its own thread, because recovering a large database blocks the main thread for minutes.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,20 +26,20 @@ use crate::io::Traffic;
 use crate::priority::ThreadPriority;
 use crate::vitals::Vitals;
 
-/// No probe needs longer.
+/// The time limit for one probe connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// The thread that answers.
+/// The handle of the startup server's thread.
 pub(super) struct StartupServer {
     closing: watch::Sender<bool>,
     thread: Thread,
 }
 
 impl StartupServer {
-    /// Answers from now on, if there is a listener for that.
+    /// Starts serving on the TCP metrics listeners. Returns `None` if there are none.
     pub(super) fn open(
         listeners: &[ClientListener],
         limit: &ConnectionLimit,
@@ -46,7 +48,8 @@ impl StartupServer {
     ) -> io::Result<Option<Self>> {
         let mut sockets = Vec::new();
         for listener in listeners {
-            // The listener of a Unix socket cannot be shared: its name goes with it.
+            // Skip Unix sockets. Their listeners cannot be shared, because dropping one removes the
+            // socket file.
             if let (Traffic::Metrics, Bound::Tcp(socket)) = (listener.traffic, &listener.bound) {
                 let tls = security.filter(|_| listener.is_secure);
                 let tls = tls.map(|client_tls| {
@@ -85,7 +88,8 @@ impl StartupServer {
         Ok(Some(Self { closing, thread }))
     }
 
-    /// Answers what has been asked, and leaves the listeners to the member.
+    /// Briefly waits for probes in progress, then stops the thread. The listeners stay open for the
+    /// member.
     pub(super) async fn close(self) {
         self.closing.send_replace(true);
         self.thread.join().await;
@@ -108,7 +112,7 @@ async fn accept_probes(
         };
         let (tls, vitals) = (tls.clone(), Arc::clone(&vitals));
         probes.spawn(async move {
-            // A client that is too slow may ask again.
+            // A probe that times out is dropped, and the client can retry.
             let _ = tokio::time::timeout(
                 PROBE_TIMEOUT,
                 serve_connection(stream, remote, tls, &vitals),
@@ -144,7 +148,8 @@ async fn serve_connection(
     Ok(())
 }
 
-/// One answer a connection, so that the next question goes to the member as soon as it can.
+/// Serves a single request without keep-alive, so that the next probe reaches the member as soon as
+/// it is running.
 async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals) {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(starting::handle(vitals, request.uri().path()))
@@ -171,26 +176,24 @@ mod tests {
     use crate::vitals::Phase;
 
     fn get(address: SocketAddr, path: &str) -> String {
-        let mut stream = Client::connect(address).expect("it listens");
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").expect("it reads");
-        // As `nc -N` does.
-        stream
-            .shutdown(Shutdown::Write)
-            .expect("the socket is open");
+        let mut stream = Client::connect(address).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
+        // Half-close the connection, as `nc -N` does.
+        stream.shutdown(Shutdown::Write).unwrap();
         let mut serve_http = String::new();
-        stream.read_to_string(&mut serve_http).expect("it answers");
+        stream.read_to_string(&mut serve_http).unwrap();
         serve_http
     }
 
     #[tokio::test]
     async fn probes_are_served_while_the_main_thread_is_blocked() {
-        let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        socket.set_nonblocking(true).expect("it can be");
-        let address = socket.local_addr().expect("it is bound");
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let address = socket.local_addr().unwrap();
         let listener = ClientListener {
             bound: Bound::Tcp(socket),
             traffic: Traffic::Metrics,
-            url: Url::parse(&format!("http://{address}")).expect("it is a URL"),
+            url: Url::parse(&format!("http://{address}")).unwrap(),
             is_plain: true,
             is_secure: false,
         };
@@ -198,18 +201,17 @@ mod tests {
         vitals.start.enter(Phase::Log);
         let listeners = [listener];
         let limit = ConnectionLimit::new("metrics", 8);
-        let server =
-            StartupServer::open(&listeners, &limit, None, &vitals).expect("there are threads");
-        // This blocks the runtime of the test, as reading does.
+        let server = StartupServer::open(&listeners, &limit, None, &vitals).unwrap();
+        // These requests block the test's runtime, as recovery blocks the main thread.
         assert!(get(address, "/livez").starts_with("HTTP/1.1 200 "));
         assert!(get(address, "/readyz").starts_with("HTTP/1.1 503 "));
-        server.expect("there is a listener").close().await;
-        let waiting = Client::connect(address).expect("it still listens");
+        server.unwrap().close().await;
+        let waiting = Client::connect(address).unwrap();
         let Bound::Tcp(socket) = &listeners[0].bound else {
-            panic!("it was made so");
+            panic!("the test created a TCP listener");
         };
-        socket.set_nonblocking(false).expect("it can be");
-        let (_, remote) = socket.accept().expect("nobody else has taken it");
-        assert_eq!(remote, waiting.local_addr().expect("it is connected"));
+        socket.set_nonblocking(false).unwrap();
+        let (_, remote) = socket.accept().unwrap();
+        assert_eq!(remote, waiting.local_addr().unwrap());
     }
 }

@@ -1,4 +1,4 @@
-//! What is checked for every call before its message is decoded.
+//! Admission control: the checks that run for every gRPC call before its message is decoded.
 
 use http::{HeaderMap, HeaderValue, Response};
 use quorate_core::error::RequestError;
@@ -8,7 +8,7 @@ use tonic::body::Body;
 use crate::event_loop::EventLoop;
 use crate::rpc::{Admission, Rpc};
 
-/// Refuses a call that cannot be served now, in etcd's order.
+/// Rejects a call that cannot be served now. The checks run in the same order as in etcd.
 pub(super) fn admit(
     event_loop: &EventLoop,
     rpc: Option<Rpc>,
@@ -33,12 +33,14 @@ pub(super) fn admit(
     Ok(())
 }
 
-/// Whether the caller wants an error rather than to wait for a leader.
+/// Returns whether the client set the `hasleader` metadata, which requests an error instead of
+/// waiting for a leader.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     metadata::find(headers, "hasleader").is_some_and(|value| value == "true")
 }
 
-/// Gives the refusal of a message over the receive limit the code and text that etcd's clients know.
+/// Replaces tonic's error for a message over the receive limit with the code and text that etcd's
+/// clients expect.
 pub(super) fn rewrite_too_large_error(response: &mut Response<Body>) {
     let headers = response.headers_mut();
     let Some(code) = metadata::find(headers, "grpc-status") else {
@@ -65,11 +67,11 @@ pub(super) fn rewrite_too_large_error(response: &mut Response<Body>) {
     headers.insert("grpc-status", HeaderValue::from_static("8"));
     headers.insert(
         "grpc-message",
-        HeaderValue::try_from(message).expect("it is ASCII"),
+        HeaderValue::try_from(message).expect("the message is ASCII"),
     );
 }
 
-/// The size found and the limit, from tonic's text.
+/// Parses the message size and the limit from tonic's "message length too large" error.
 fn parse_size_and_limit(message: &HeaderValue) -> Option<(u64, u64)> {
     let text = message.to_str().ok()?;
     let text =
@@ -83,7 +85,7 @@ fn parse_size_and_limit(message: &HeaderValue) -> Option<(u64, u64)> {
     Some((found.parse().ok()?, limit.parse().ok()?))
 }
 
-/// The limit that a compressed message exceeds once it is unpacked, from tonic's text.
+/// Parses the limit from tonic's error for a message that is too large after decompression.
 fn parse_decompression_limit(message: &HeaderValue) -> Option<u64> {
     let text = message.to_str().ok()?;
     let text = text.strip_prefix("Error%20decompressing:%20size%20limit,%20of%20")?;
@@ -99,7 +101,7 @@ mod tests {
         let text = "Error, decoded message length too large: found 2097153 bytes, the limit is: 2097152 bytes";
         let mut response = tonic::Status::out_of_range(text).into_http::<Body>();
         rewrite_too_large_error(&mut response);
-        let status = tonic::Status::from_header_map(response.headers()).expect("it is a status");
+        let status = tonic::Status::from_header_map(response.headers()).unwrap();
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
             status.message(),
@@ -113,7 +115,7 @@ mod tests {
             tonic::Status::out_of_range("etcdserver: mvcc: required revision has been compacted")
                 .into_http::<Body>();
         rewrite_too_large_error(&mut response);
-        let status = tonic::Status::from_header_map(response.headers()).expect("it is a status");
+        let status = tonic::Status::from_header_map(response.headers()).unwrap();
         assert_eq!(status.code(), tonic::Code::OutOfRange);
         assert_eq!(
             status.message(),

@@ -1,8 +1,9 @@
-//! Clients that are told what only etcd 3.8 tells: the leader in each header, and headers in answers that have none in
-//! 3.7.
+//! Detects the client's API version, to decide whether responses include the fields added in etcd
+//! 3.8: the leader ID in every header, and headers on responses that have none in 3.7.
 //!
-//! Clients of Go say of which version they are, and those of 3.7 get what 3.7 answers: `etcdctl -w protobuf` prints
-//! unknown fields, too. All others can skip what they do not know.
+//! Go clients report their version. Those older than 3.8 get exactly etcd 3.7's responses, because
+//! `etcdctl -w protobuf` also prints unknown fields. All other clients get the new fields and can
+//! ignore them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,11 +19,11 @@ use tonic::body::Body;
 use crate::rpc::{MethodType, Rpc};
 use crate::state;
 
-/// What of it a caller gets.
+/// Determines whether the responses of one call include etcd 3.8's header fields.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientProfile {
     supports_v3_8: bool,
-    /// Whether responses are made one after the other, while their body is read.
+    /// Whether the call is a streaming RPC, whose responses are built while the body is polled.
     is_stream: bool,
 }
 
@@ -36,12 +37,14 @@ impl ClientProfile {
         }
     }
 
-    /// Polls what answers the caller.
+    /// Runs `poll` with the client's version set in a thread-local, where the code that builds
+    /// response headers reads it.
     pub(super) fn scope<T>(self, poll: impl FnOnce() -> T) -> T {
         state::with_client_version(self.supports_v3_8, poll)
     }
 
-    /// Lets the responses that are still to be made tell the same.
+    /// Wraps a streaming response body for an etcd 3.8 client, so that later messages also include
+    /// the new fields.
     pub(super) fn wrap_stream(self, response: Response<Body>) -> Response<Body> {
         if self.supports_v3_8 && self.is_stream {
             response.map(|body| Body::new(ExtendedHeaderBody(body)))
@@ -51,7 +54,7 @@ impl ClientProfile {
     }
 }
 
-/// The body of an answer to a client that is told everything.
+/// A response body that enables etcd 3.8's header fields while it is polled.
 struct ExtendedHeaderBody(Body);
 
 impl HttpBody for ExtendedHeaderBody {

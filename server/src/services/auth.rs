@@ -1,6 +1,7 @@
-//! The Auth service: logins, users, roles and the switch. Everything goes through the log, also what only asks.
+//! The Auth service: login, user and role management, and enabling or disabling auth. Every request
+//! goes through the Raft log, including read-only ones.
 
-use quorate_core::boundary::Response as Answer;
+use quorate_core::boundary::Response as NodeResponse;
 use quorate_core::error::RequestError;
 use quorate_net::grpc::etcdserverpb::auth_server;
 use quorate_proto::etcdserverpb as pb;
@@ -14,38 +15,43 @@ use crate::auth::IssueError;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 
-/// The service.
+/// The `etcdserverpb.Auth` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Auth {
     pub(in crate::services) event_loop: EventLoop,
 }
 
 impl Auth {
-    /// Proposes what is asked for.
+    /// Proposes a request on behalf of its caller and returns the result of applying it. `fill`
+    /// places the message in the Raft request.
     async fn propose_request<M>(
         &self,
         request: Request<M>,
         fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
-    ) -> Result<Answer, Status> {
+    ) -> Result<NodeResponse, Status> {
         let caller = Caller::from_request(&self.event_loop, &request);
         let message = request.into_inner();
         propose(&caller, |internal| fill(internal, message)).await
     }
 
-    /// The same for a change, whose answer is a header.
+    /// Proposes an auth change whose response consists of only a header, and returns that header.
     async fn propose_change<M>(
         &self,
         request: Request<M>,
         fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
     ) -> Result<Option<pb::ResponseHeader>, Status> {
         match self.propose_request(request, fill).await? {
-            Answer::AuthChanged(header) => Ok(self.fill_header(Some(header))),
+            NodeResponse::AuthChanged(header) => Ok(self.fill_header(Some(header))),
             _ => Err(mismatch()),
         }
     }
 
-    /// Takes back what would outlast a grant. It is an entry of its own, since every member of the cluster, be it etcd,
-    /// must make the same of each; in between the role has neither.
+    /// Revokes the role's existing permission for the granted range if the grant would not replace
+    /// it. That happens when another permission with the same key precedes it, because etcd then
+    /// adds a duplicate.
+    ///
+    /// The revocation is a separate Raft entry, because all members, including etcd members, must
+    /// apply each entry identically. Between the two entries, the role has neither permission.
     async fn revoke_shadowed_permission(
         &self,
         request: &Request<pb::AuthRoleGrantPermissionRequest>,
@@ -79,8 +85,9 @@ impl Auth {
 
 #[async_trait]
 impl auth_server::Auth for Auth {
-    /// The password is looked at here, and never leaves this member: the entry holds the name and the random part of the
-    /// token. A change of the rules meanwhile means to begin again.
+    /// Verifies the password locally and proposes the login. The password never leaves this member:
+    /// the Raft entry holds only the user name and the token's random prefix. Retries if the auth
+    /// revision changes in the meantime.
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
@@ -108,7 +115,7 @@ impl auth_server::Auth for Auth {
             };
             let fill =
                 |internal: &mut pb::InternalRaftRequest| internal.authenticate = Some(authenticate);
-            let Answer::Authenticate(response) =
+            let NodeResponse::Authenticate(response) =
                 propose(&Caller::internal(&self.event_loop), fill).await?
             else {
                 return Err(mismatch());
@@ -129,7 +136,8 @@ impl auth_server::Auth for Auth {
         }
     }
 
-    /// A caller without the right to add users gets no password hashed either.
+    /// Checks the caller's permission first, so an unauthorized caller cannot trigger password
+    /// hashing.
     async fn user_add(
         &self,
         mut request: Request<pb::AuthUserAddRequest>,
@@ -291,7 +299,7 @@ impl auth_server::Auth for Auth {
             })
             .await?
         {
-            Answer::AuthStatus(response) => {
+            NodeResponse::AuthStatus(response) => {
                 let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthStatusResponse { header, ..response }))
             }
@@ -309,7 +317,7 @@ impl auth_server::Auth for Auth {
             })
             .await?
         {
-            Answer::UserGet(response) => {
+            NodeResponse::UserGet(response) => {
                 let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthUserGetResponse {
                     header,
@@ -330,7 +338,7 @@ impl auth_server::Auth for Auth {
             })
             .await?
         {
-            Answer::UserList(response) => {
+            NodeResponse::UserList(response) => {
                 let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthUserListResponse {
                     header,
@@ -351,7 +359,7 @@ impl auth_server::Auth for Auth {
             })
             .await?
         {
-            Answer::RoleGet(response) => {
+            NodeResponse::RoleGet(response) => {
                 let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthRoleGetResponse {
                     header,
@@ -372,7 +380,7 @@ impl auth_server::Auth for Auth {
             })
             .await?
         {
-            Answer::RoleList(response) => {
+            NodeResponse::RoleList(response) => {
                 let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthRoleListResponse {
                     header,

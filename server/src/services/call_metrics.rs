@@ -1,4 +1,4 @@
-//! What is counted of every call.
+//! Records per-call gRPC metrics and trace spans, and logs slow unary calls.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use crate::metrics::Metrics;
 use crate::rpc::{MethodType, Rpc};
 use crate::spans::{CallSpan, CallTracer};
 
-/// One call that began.
+/// The metrics and tracing state of one gRPC call in progress.
 pub(super) struct CallTracker {
-    /// If it is one that is counted, with its place among those.
+    /// The method and its index in the per-method metrics, or `None` if the method has no metrics.
     method: Option<(Rpc, usize)>,
     start: Instant,
-    /// If it is traced; far away, since calls are moved.
+    /// The call's span, if it is traced. Boxed to keep this struct cheap to move.
     span: Option<Box<CallSpan>>,
 }
 
 impl CallTracker {
-    /// Counts the beginning of a call, and begins its span if there are any.
+    /// Records the start of a call, and starts its span if tracing is enabled.
     pub(super) fn begin(
         metrics: &Metrics,
         spans: Option<&CallTracer>,
@@ -57,20 +57,21 @@ impl CallTracker {
         }
     }
 
-    /// Whether it has a span.
+    /// Returns whether the call has a trace span.
     pub(super) fn is_traced(&self) -> bool {
         self.span.is_some()
     }
 
-    /// Tells the service where the spans of what it does belong, if the call is traced.
+    /// If the call is traced, adds its trace context to the request, so that the service can create
+    /// child spans.
     pub(super) fn attach_trace<B>(&self, request: &mut Request<B>) {
         if let Some(span) = &self.span {
             request.extensions_mut().insert(span.inside());
         }
     }
 
-    /// Counts the end of a call; that of a stream which has only begun is counted when it is over. A unary call that
-    /// took longer than `slow` is logged.
+    /// Records the end of a call. For a streaming response, wraps the body so that the end is
+    /// recorded when the stream finishes. Logs a unary call that took longer than `slow_threshold`.
     pub(super) fn end(
         &mut self,
         metrics: &Arc<Metrics>,
@@ -97,7 +98,8 @@ impl CallTracker {
         self.end_with(metrics, slow_threshold, early_code.unwrap_or(0));
     }
 
-    /// The same of a call that is over, with this code.
+    /// Records that the call finished with the gRPC status `code`. Logs a unary call that took
+    /// longer than `slow_threshold`.
     pub(super) fn end_with(&mut self, metrics: &Metrics, slow_threshold: Duration, code: i32) {
         if let Some(span) = self.span.take() {
             span.end(code);
@@ -130,19 +132,20 @@ fn grpc_status(headers: &HeaderMap) -> Option<i32> {
     code.to_str().ok()?.parse().ok()
 }
 
-/// A stream of answers whose end is counted.
+/// A streaming response body that records the call's final status.
 struct TrackedBody {
     body: Body,
     guard: StreamEndGuard,
 }
 
-/// Counts when it is dropped: a stream that its client leaves has no other end.
+/// Records the end of a streaming call on drop, which is the only signal when a client abandons the
+/// stream.
 struct StreamEndGuard {
     metrics: Arc<Metrics>,
-    /// If it is one that is counted.
+    /// The method's index in the per-method metrics, or `None` if the method has no metrics.
     method: Option<usize>,
     start: Instant,
-    /// How it ended; none as long as it goes on.
+    /// The final gRPC status code, or `None` while the stream is open.
     code: Option<i32>,
     span: Option<Box<CallSpan>>,
 }

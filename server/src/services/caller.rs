@@ -1,14 +1,15 @@
-//! The caller of an RPC and its rights: the checks that are made before anything runs.
+//! Authenticates the caller of an RPC and checks its permissions.
 //!
-//! A write is checked when it is applied; its entry carries the user and the auth revision of this place. A read is
-//! checked here: first the rules, then the read, then once more that the rules are the same, so that nothing is shown
-//! that a change had forbidden before it was written.
+//! A write is authorized when it is applied, using the user and auth revision that its Raft entry
+//! carries. A read is authorized here, optimistically: check the permissions, read, then verify
+//! that the auth revision is unchanged. A client therefore never sees data that was written after
+//! its permission was revoked.
 
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, HeaderValue};
 use quorate_core::auth::{Identity, Rules};
-use quorate_core::boundary::{Request as NodeRequest, Response as Answer};
+use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::error::RequestError;
 use quorate_core::types::{Index, LeaseId};
 use quorate_net::grpc::metadata;
@@ -21,37 +22,40 @@ use crate::event_loop::EventLoop;
 use crate::rpc::{Access, Rpc};
 use crate::state::ServerState;
 
-/// The metadata that may carry a token, in this order: etcd's clients send the first, the JSON gateway the second.
+/// The metadata keys that may carry a token, in order of precedence. etcd's clients send the first;
+/// the JSON gateway sends the second.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// May stand before a token.
+/// An optional prefix of the token.
 const BEARER: &str = "Bearer ";
 
-/// Says that a call came through a JSON gateway, whose certificate is not its caller's.
+/// The metadata key that marks a call from a JSON gateway. The client certificate of such a call
+/// does not identify the caller.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-/// Goes with a request whose client has shown a certificate that names a user.
+/// A request extension that holds the common name of the client's certificate, which is used as the
+/// user name.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateName(pub(crate) Arc<str>);
 
-/// What a call shows of its maker.
+/// The credentials of an RPC's caller.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
-    /// Where the call came in, and what is asked in its name is asked.
+    /// The event loop that received the call. Requests on the caller's behalf are sent through it.
     event_loop: EventLoop,
     token: Option<HeaderValue>,
     /// The common name of the client's certificate.
     certificate: Option<Arc<str>>,
 }
 
-/// A read that was allowed at this auth revision; 0 if auth was off.
+/// Proof that a read was authorized at an auth revision. The revision is 0 if auth was disabled.
 #[derive(Clone, Copy, Debug)]
-#[must_use = "a read is over when the rules are still those that allowed it"]
+#[must_use = "the permit must be revalidated after the read"]
 pub(super) struct ReadPermit {
     revision: u64,
 }
 
 impl Caller {
-    /// The one that made this call.
+    /// Extracts the caller's credentials from a tonic request.
     pub(super) fn from_request<T>(event_loop: &EventLoop, request: &Request<T>) -> Self {
         Self::from_parts(
             event_loop,
@@ -60,7 +64,7 @@ impl Caller {
         )
     }
 
-    /// The same, of a call that the stubs have not read.
+    /// Extracts the caller's credentials from a raw HTTP request that bypasses the tonic stubs.
     pub(super) fn from_parts(
         event_loop: &EventLoop,
         headers: &HeaderMap,
@@ -76,7 +80,7 @@ impl Caller {
         }
     }
 
-    /// The one that showed this token to another member.
+    /// Creates the caller of a request that another member forwarded with `token`.
     pub(super) fn with_token(event_loop: &EventLoop, token: Option<HeaderValue>) -> Self {
         Self {
             token,
@@ -84,12 +88,12 @@ impl Caller {
         }
     }
 
-    /// The token, for another member.
+    /// Returns the caller's token, for forwarding a request to another member.
     pub(super) fn token(&self) -> Option<HeaderValue> {
         self.token.clone()
     }
 
-    /// This member itself.
+    /// Creates a caller without credentials, for requests that this member makes itself.
     pub(super) fn internal(event_loop: &EventLoop) -> Self {
         Self {
             event_loop: event_loop.clone(),
@@ -98,17 +102,18 @@ impl Caller {
         }
     }
 
-    /// Where the node is asked in the caller's name.
+    /// Returns the event loop that sends the caller's requests to the node.
     pub(super) fn event_loop(&self) -> &EventLoop {
         &self.event_loop
     }
 
-    /// What services look at.
+    /// Returns the shared server state.
     pub(super) fn state(&self) -> &Arc<ServerState> {
         self.event_loop.state()
     }
 
-    /// The user; none while auth is off, and none without credentials.
+    /// Returns the authenticated user, or `None` if auth is disabled or the caller has no
+    /// credentials.
     pub(super) async fn identity(&self) -> Result<Option<Identity>, RequestError> {
         if !self.state().guard.rules.is_enabled() {
             return Ok(None);
@@ -120,7 +125,8 @@ impl Caller {
         Ok(resolved)
     }
 
-    /// The same while auth is on.
+    /// Resolves the token to a user or, without a token, the client certificate. Assumes that auth
+    /// is enabled.
     async fn resolve_identity(&self) -> Result<Option<Identity>, RequestError> {
         let state = self.state();
         let Some(token) = &self.token else {
@@ -136,14 +142,16 @@ impl Caller {
         match state.guard.look_up(token) {
             TokenLookup::User(identity) => Ok(Some(identity)),
             TokenLookup::Invalid => Err(RequestError::InvalidAuthToken),
-            // In a box: it is rare, and the future of every call would have room for its timer.
+            // Boxed because this case is rare, and its timer would otherwise enlarge the future of
+            // every call.
             TokenLookup::PendingLogin(index) => Box::pin(look_up_after_apply(state, token, index))
                 .await
                 .map(Some),
         }
     }
 
-    /// Whether a call may be made at all. What it asks for is looked at when it is served or applied.
+    /// Checks that the caller may invoke the method at all. Permissions on individual keys are
+    /// checked later, when the request is served or applied.
     pub(super) async fn authorize(&self, call: Rpc) -> Result<(), Status> {
         match call.access() {
             Access::Anyone | Access::ByRules => Ok(()),
@@ -152,7 +160,7 @@ impl Caller {
         }
     }
 
-    /// Any user will do.
+    /// Requires an authenticated user if auth is enabled.
     pub(super) async fn require_user(&self) -> Result<(), Status> {
         if !self.state().guard.rules.is_enabled() {
             return Ok(());
@@ -164,12 +172,13 @@ impl Caller {
         }
     }
 
-    /// Refuses callers that are no administrators.
+    /// Requires an administrator if auth is enabled.
     pub(super) async fn require_admin(&self) -> Result<(), Status> {
         self.permit(Rules::permit_admin).await.map(drop)
     }
 
-    /// Asks the rules; with what they allow goes the duty to ask again when the read is over.
+    /// Authorizes a read by running `check` against the current permissions. After the read, the
+    /// caller must call [`ReadPermit::revalidate`].
     pub(super) async fn permit(
         &self,
         check: impl Fn(&Rules, &Identity) -> Result<(), RequestError>,
@@ -186,7 +195,8 @@ impl Caller {
         })
     }
 
-    /// Whether the keys of a lease, or of all, may be written or read. The node knows which they are.
+    /// Checks read or write access to the keys attached to lease `id`, or to all leases if `id` is
+    /// `None`. The node runs the check, because it tracks those keys.
     pub(super) async fn permit_lease(
         &self,
         id: Option<LeaseId>,
@@ -206,14 +216,14 @@ impl Caller {
             })
             .await?
         {
-            Answer::Permitted => Ok(ReadPermit { revision }),
+            NodeResponse::Permitted => Ok(ReadPermit { revision }),
             _ => Err(RequestError::Other(mismatch().message().to_owned().into())),
         }
     }
 }
 
 impl ReadPermit {
-    /// Whether the rules are still the same.
+    /// Fails if the auth revision has changed since the read was authorized.
     pub(super) fn revalidate(self, state: &ServerState) -> Result<(), Status> {
         let is_same = || state.guard.rules.rules().revision() == self.revision;
         if self.revision == 0 || is_same() {
@@ -230,7 +240,8 @@ fn certificate_name(headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<
     is_direct.then(|| Arc::clone(name))
 }
 
-/// A token that another member knows already: this one has yet to apply its login. The token names the entry before.
+/// Waits until this member has applied a token's login, then looks the token up again. This handles
+/// a token issued by a member that is further ahead. `index` is the entry before the login.
 async fn look_up_after_apply(
     state: &ServerState,
     token: &str,
@@ -240,7 +251,7 @@ async fn look_up_after_apply(
     if state.status().applied < login {
         let mut status = state.watch_status();
         let applied = status.wait_for(|status| status.applied >= login);
-        // Also an invented token waits; no longer than any request.
+        // A forged token also waits here, so the wait is bounded by the request timeout.
         let waited = tokio::time::timeout(state.limits.request_timeout, applied).await;
         if waited.is_err() {
             return Err(RequestError::InvalidAuthToken);

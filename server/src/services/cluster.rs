@@ -1,11 +1,11 @@
-//! The Cluster service: the list of members, and changes of it.
+//! The Cluster service: lists members and changes the membership.
 //!
-//! What a change needs to be safe is checked by the node; here it is only made from the request.
+//! This module only converts requests to membership changes. The node checks that a change is safe.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::HeaderValue;
-use quorate_core::boundary::{MembersChange, Request as NodeRequest, Response as Answer};
+use quorate_core::boundary::{MembersChange, Request as NodeRequest, Response as NodeResponse};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::error::RequestError;
 use quorate_core::member::member_id;
@@ -24,7 +24,7 @@ use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::ServerState;
 
-/// The service.
+/// The `etcdserverpb.Cluster` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     pub(in crate::services) event_loop: EventLoop,
@@ -123,7 +123,7 @@ impl cluster_server::Cluster for Cluster {
     }
 }
 
-/// The member that is to be added; its id comes from its URLs and the time.
+/// Builds the record of a new member. Its ID is derived from its peer URLs and the current time.
 fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestError> {
     let pb::MemberAddRequest {
         peer_urls,
@@ -146,11 +146,12 @@ fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestErro
     })
 }
 
-/// Waits until others say that this member has been removed; gives those that are left. A leader that hands over to be
-/// removed is no member any more when that is committed, so that its own log may never tell.
+/// Waits until a peer reports that this member has been removed, and returns the remaining members.
+/// A leader transfers leadership before its own removal and is not a member once that commits, so
+/// it may never apply the change itself.
 async fn wait_until_removed(state: &ServerState) -> Vec<pb::Member> {
     let mut is_expelled = state.is_removed.subscribe();
-    // The sender is a part of the state.
+    // The wait cannot fail, because `state` owns the sender.
     let _ = is_expelled.wait_for(|expelled| *expelled).await;
     let mut members = state.status().members.to_vec();
     members.retain(|member| member.id != state.member.0);
@@ -172,7 +173,7 @@ async fn apply(
         .request(NodeRequest::ChangeMembers(change))
         .await?
     {
-        Answer::Members(members) => {
+        NodeResponse::Members(members) => {
             info!(change = description, "applied a configuration change");
             Ok(members)
         }
@@ -180,7 +181,7 @@ async fn apply(
     }
 }
 
-/// Promotes a learner; this member must lead.
+/// Promotes a learner. Fails with `NotLeader` unless this member is the leader.
 pub(super) async fn promote_locally(
     event_loop: &EventLoop,
     learner: MemberId,
@@ -189,14 +190,15 @@ pub(super) async fn promote_locally(
     let work = &event_loop.state().metrics.work;
     match &promoted {
         Ok(_) => work.promotions.increment(),
-        // Its leader is asked instead.
+        // Not counted as a failure, because the request is retried on the leader.
         Err(RequestError::NotLeader) => {}
         Err(error) => work.promotion_refused(error.message()),
     }
     promoted
 }
 
-/// The same for a caller of another member, with the token that it showed there.
+/// Handles a promotion that another member forwarded, and authorizes it with the original caller's
+/// token.
 pub(crate) async fn promote_forwarded(
     event_loop: &EventLoop,
     learner: MemberId,

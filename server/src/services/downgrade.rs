@@ -1,6 +1,7 @@
-//! `Maintenance.Downgrade`: whether the cluster may go to the version before, the beginning of it, and its end.
+//! `Maintenance.Downgrade`: validates, enables or cancels a downgrade of the cluster to the
+//! previous minor version.
 //!
-//! Owns the order of the checks, which is etcd's; what they are is the core's.
+//! The core implements the checks. This module runs them in the same order as etcd.
 
 use quorate_core::error::RequestError;
 use quorate_core::member::version::{check_downgrade, downgrade_target, major_minor};
@@ -16,18 +17,19 @@ use super::status;
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
-/// Answers the request of an administrator.
+/// Handles a downgrade request. The caller must already be authorized as an administrator.
 pub(super) async fn downgrade(
     event_loop: &EventLoop,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, Status> {
-    // What the cluster has now, also if it changes at once: etcd takes some seconds to change it.
+    // Report the version from before the request. Quorate may change it immediately, but etcd takes
+    // a few seconds and so responds with the old version.
     let version = short_cluster_version(event_loop.state());
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => drop(validate(event_loop, &request.version).await?),
         Ok(DowngradeAction::Enable) => enable(event_loop, &request.version).await?,
         Ok(DowngradeAction::Cancel) => {
-            // etcd says that all is well, too.
+            // etcd also reports success when canceling fails.
             if let Err(error) = cancel(event_loop).await {
                 warn!(error = error.message(), "failed to cancel downgrade");
             }
@@ -40,14 +42,15 @@ pub(super) async fn downgrade(
     })
 }
 
-/// Whether the cluster may go to this version now; gives it in full.
+/// Checks that the cluster can be downgraded to the version in `text`, and returns that version as
+/// `major.minor.0`.
 async fn validate(event_loop: &EventLoop, text: &str) -> Result<String, Status> {
     let to_status = |error| status(&error);
     let target = downgrade_target(text).map_err(to_status)?;
     if event_loop.state().status().cluster_version.is_none() {
         return Err(status(&RequestError::ClusterVersionUnavailable));
     }
-    // What others have begun must be seen.
+    // Use a linearizable read, to see a downgrade that was started through another member.
     read_index(event_loop).await?;
     let member_status = event_loop.state().status();
     let cluster = member_status
@@ -87,7 +90,7 @@ async fn set(event_loop: &EventLoop, request: DowngradeInfoSetRequest) -> Result
     .map(drop)
 }
 
-/// The cluster version as etcd shows it: `3.7`.
+/// Returns the cluster version as `major.minor`, such as `3.7`, which is how etcd reports it.
 fn short_cluster_version(state: &ServerState) -> String {
     let member_status = state.status();
     let version = member_status

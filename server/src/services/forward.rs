@@ -1,4 +1,5 @@
-//! What only the leader can answer: asked here if this member leads, on the leader's peer port if not.
+//! Forwards leader-only requests (lease renewal, lease TTL and learner promotion) to the leader's
+//! peer port, or handles them locally if this member is the leader.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use tracing::debug;
 use super::cluster;
 use crate::event_loop::EventLoop;
 
-/// Between two tries while there is no leader, or the leader does not answer; etcd's pause.
+/// The delay between attempts while there is no leader or the leader is unreachable, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The granted TTL of a renewed lease; 0 when it is unknown or expired.
+/// Renews a lease and returns its granted TTL, or 0 if the lease is unknown or expired.
 pub(super) async fn renew(event_loop: &EventLoop, id: LeaseId) -> Result<i64, RequestError> {
     let local = || async move {
         match event_loop.request(Request::LeaseRenew(id)).await? {
@@ -35,7 +36,7 @@ pub(super) async fn renew(event_loop: &EventLoop, id: LeaseId) -> Result<i64, Re
     }
 }
 
-/// The remaining time of a lease; the header is the caller's.
+/// Returns the remaining TTL of a lease. The caller must fill in the response header.
 pub(super) async fn time_to_live(
     event_loop: &EventLoop,
     request: &pb::LeaseTimeToLiveRequest,
@@ -55,7 +56,8 @@ pub(super) async fn time_to_live(
     result.or_else(|error| unknown_lease_to_response(request.id, error))
 }
 
-/// An etcd that leads calls an unknown lease an error; clients are told this all the same.
+/// Converts a "lease not found" error, which an etcd leader returns to its peers, to the response
+/// with TTL -1 that clients expect.
 fn unknown_lease_to_response(
     id: i64,
     error: RequestError,
@@ -70,7 +72,8 @@ fn unknown_lease_to_response(
     }
 }
 
-/// Promotes a learner: only the leader knows how far it is.
+/// Promotes a learner through the leader, because only the leader knows the learner's replication
+/// progress.
 pub(super) async fn promote(
     event_loop: &EventLoop,
     learner: MemberId,
@@ -103,7 +106,8 @@ fn unknown_lease(error: &CallError) -> Option<RequestError> {
     matches!(error, CallError::NotFound(_)).then_some(RequestError::LeaseNotFound)
 }
 
-/// Tries until the leader has answered, or refused for good, or the time for a request is over.
+/// Runs `local` if this member is the leader, and `remote` otherwise. Retries until the leader
+/// responds, `permanent_error` recognizes an error as final, or the request timeout expires.
 async fn call_leader<T, Local, Remote>(
     event_loop: &EventLoop,
     local: impl Fn() -> Local,
@@ -120,7 +124,8 @@ where
         let leader = state.leader();
         match (leader, event_loop.peers()) {
             (Some(leader), _) if leader == state.member => match local().await {
-                // Leadership went just now, or the node has too much to do, renewals that came together among it.
+                // Retry: leadership has just changed, or the node is overloaded, for example by a
+                // burst of renewals.
                 Err(
                     RequestError::NotLeader
                     | RequestError::LeaderChanged
@@ -164,7 +169,7 @@ mod tests {
 
     #[test]
     fn lease_unknown_to_an_etcd_leader_is_reported_as_expired() {
-        // An etcd's peer port says so with this status.
+        // An etcd leader reports an unknown lease on its peer port with HTTP 404.
         let permanent = unknown_lease(&CallError::NotFound("lease not found".to_owned())).unwrap();
         let response = unknown_lease_to_response(7, permanent).unwrap();
         assert_eq!(

@@ -1,10 +1,11 @@
-//! What stands before and after the messages of an answer that is not written by the stubs.
+//! gRPC framing (length prefix and trailers) for responses that bypass the tonic stubs.
 
 use http::{HeaderMap, HeaderValue};
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
 use tonic::Status;
 
-/// Announces a message that is not compressed. Refused if it is longer than one can be.
+/// Returns the gRPC frame header for an uncompressed message of `len` bytes. Fails if `len` exceeds
+/// gRPC's 4 GiB limit.
 pub(super) fn prefix(len: usize) -> Result<[u8; FRAME_HEADER_BYTES], Status> {
     let Ok([a, b, c, d]) = u32::try_from(len).map(u32::to_be_bytes) else {
         return Err(Status::resource_exhausted(format!(
@@ -15,14 +16,14 @@ pub(super) fn prefix(len: usize) -> Result<[u8; FRAME_HEADER_BYTES], Status> {
     Ok([0, a, b, c, d])
 }
 
-/// Says how a call has ended.
+/// Returns the trailers that end a call, with the status `failure` or OK.
 pub(crate) fn trailers(failure: Option<&Status>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     match failure {
         None => _ = trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") }),
         Some(status) => status
             .add_header(&mut trailers)
-            .expect("a status is made of what headers may hold"),
+            .expect("a status encodes to valid header values"),
     }
     trailers
 }

@@ -1,4 +1,5 @@
-//! The standard `grpc.health.v1.Health` service, as etcd registers it: one service, the empty name, always serving.
+//! The standard `grpc.health.v1.Health` service. As in etcd, only the empty service name is known,
+//! and it always reports `SERVING`.
 
 use futures_util::stream::{self, StreamExt as _};
 use quorate_net::grpc::health::HealthStatus;
@@ -8,7 +9,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::leader_watch::ResponseStream;
 
-/// The service.
+/// The `grpc.health.v1.Health` gRPC service.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Health;
 
@@ -38,7 +39,7 @@ impl health_server::Health for Health {
         } else {
             HealthStatus::ServiceUnknown
         };
-        // The status never changes: the stream stays open without another word.
+        // The status never changes, so the stream sends one message and then stays open.
         let first = stream::iter([Ok(HealthCheckResponse {
             status: status as i32,
         })]);

@@ -1,11 +1,14 @@
-//! Answers with many rows are made while they are sent, a piece at a time, when the client takes more.
+//! Incremental encoding of large range responses: rows are encoded one chunk at a time, as flow
+//! control allows.
 //!
 //! ```text
-//!   length │ header │ rows ..  │  rows ..  │  rows ..  │ more, count       the length is known before a value is opened
+//!   length │ header │ rows .. │ rows .. │ rows .. │ more, count
 //! ```
 //!
-//! So an answer takes next to no memory, whatever its size and however slow its client. tonic encodes whole messages only:
-//! services answer with an empty one that is marked, and [`take_mark`] gives the body that takes its place.
+//! The total length is known before any value is decompressed, so a response needs almost no
+//! memory, however large it is and however slow the client. tonic can encode only whole messages. A
+//! service therefore returns an empty placeholder with a marker, and [`take_body`] supplies the
+//! body that replaces it.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -26,24 +29,25 @@ use super::leader_watch::ResponseStream;
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler;
 
-/// A piece is about as long: it is made in less than a turn.
+/// The approximate size of a chunk, chosen so that encoding it fits in one scheduling quantum.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Room for the last row of a piece, if that is not a long one.
+/// Extra buffer capacity for the row that crosses [`CHUNK_BYTES`]. A larger row causes a
+/// reallocation.
 const LAST_ROW_BYTES: usize = 32 * 1024;
 
-/// The field of a `RangeStreamResponse`.
+/// The protobuf tag of the `range_response` field in `RangeStreamResponse`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
 
-/// An answer to a range whose rows are still to be opened.
+/// A range response that holds references to its rows, whose values have not been read yet.
 #[derive(Debug)]
 pub(super) struct LazyRangeResponse {
-    /// None but in the last chunk of a stream.
+    /// The response header. In a `RangeStream`, only the last message has one.
     pub(super) header: Option<pb::ResponseHeader>,
     pub(super) rows: Listing,
 }
 
 impl LazyRangeResponse {
-    /// The message, all of it.
+    /// Reads all rows and builds the complete protobuf message.
     pub(super) fn materialize(self) -> pb::RangeResponse {
         pb::RangeResponse {
             header: self.header,
@@ -52,7 +56,7 @@ impl LazyRangeResponse {
     }
 }
 
-/// What the message of an answer is.
+/// The protobuf message type in which a range result is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResponseKind {
     /// `RangeResponse`.
@@ -61,7 +65,8 @@ pub(super) enum ResponseKind {
     RangeStream,
 }
 
-/// A message on its way.
+/// Encodes one gRPC message in chunks. `head` and `tail` are the pre-encoded bytes before and after
+/// the rows.
 #[derive(Debug)]
 pub(super) struct MessageEncoder {
     head: Vec<u8>,
@@ -70,7 +75,7 @@ pub(super) struct MessageEncoder {
 }
 
 impl MessageEncoder {
-    /// Refused if it is longer than a message can be.
+    /// Prepares to encode `response`. Fails if it exceeds gRPC's 4 GiB message limit.
     pub(super) fn new(response: LazyRangeResponse, kind: ResponseKind) -> Result<Self, Status> {
         let LazyRangeResponse { header, rows } = response;
         let front = pb::RangeResponse {
@@ -86,17 +91,20 @@ impl MessageEncoder {
         let mut wrapper = Vec::new();
         if kind == ResponseKind::RangeStream {
             wrapper.push(TAG_RANGE_RESPONSE);
-            prost::encode_length_delimiter(response_len, &mut wrapper).expect("a buffer grows");
+            prost::encode_length_delimiter(response_len, &mut wrapper)
+                .expect("encoding into a Vec cannot fail");
         }
         let mut head = prefix(wrapper.len() + response_len)?.to_vec();
         head.append(&mut wrapper);
-        front.encode(&mut head).expect("a buffer grows");
+        front
+            .encode(&mut head)
+            .expect("encoding into a Vec cannot fail");
         let tail = back.encode_to_vec();
         let rows = StreamedListing::new(rows);
         Ok(Self { head, rows, tail })
     }
 
-    /// The next bytes; none if all were given.
+    /// Encodes the next chunk, or returns `None` once the message is complete.
     fn next_chunk(&mut self) -> Result<Option<Bytes>, Canceled> {
         self.rows.with_rows(|rows| {
             if self.head.is_empty() && rows.is_empty() && self.tail.is_empty() {
@@ -114,8 +122,9 @@ impl MessageEncoder {
     }
 }
 
-/// To let go of a row takes some ten nanoseconds: millions of an answer that nobody takes are not left to the thread of the
-/// connection.
+/// The maximum number of unsent rows that are dropped on the IO thread. Dropping a row takes about
+/// 10 ns and an abandoned response can hold millions, so larger sets are dropped on the blocking
+/// thread pool.
 const INLINE_DROP_ROWS_MAX: usize = 10_000;
 
 impl Drop for MessageEncoder {
@@ -129,11 +138,13 @@ impl Drop for MessageEncoder {
     }
 }
 
-/// The messages that are to take the place of a marked answer's, for whoever takes them first.
+/// A response extension that holds the messages to send in place of the placeholder. The messages
+/// can be taken only once.
 #[derive(Clone)]
 struct BodyMarker(Arc<Mutex<Option<ResponseStream<MessageEncoder>>>>);
 
-/// A response that has these messages, made while they are sent. What it has itself is not sent.
+/// Returns a response whose body will be replaced by `messages`, encoded incrementally.
+/// `placeholder` is never sent.
 pub(super) fn respond<M>(
     placeholder: M,
     messages: impl Stream<Item = Result<MessageEncoder, Status>> + Send + 'static,
@@ -144,10 +155,14 @@ pub(super) fn respond<M>(
     response
 }
 
-/// The body of a response that was marked.
+/// Returns the incremental body of a response created by [`respond`], or `None` for any other
+/// response.
 pub(super) fn take_body(event_loop: &EventLoop, response: &mut Response<Body>) -> Option<Body> {
     let BodyMarker(marker) = response.extensions_mut().remove()?;
-    let messages = marker.lock().expect("nobody panics").take()?;
+    let messages = marker
+        .lock()
+        .expect("the marker's mutex is never poisoned")
+        .take()?;
     Some(Body::new(IncrementalBody {
         event_loop: event_loop.clone(),
         messages: Some(messages),
@@ -155,12 +170,12 @@ pub(super) fn take_body(event_loop: &EventLoop, response: &mut Response<Body>) -
     }))
 }
 
-/// The body of a response.
+/// A gRPC response body that encodes its messages one chunk at a time.
 struct IncrementalBody {
     event_loop: EventLoop,
-    /// None after the last.
+    /// The remaining messages, or `None` once the stream has ended.
     messages: Option<ResponseStream<MessageEncoder>>,
-    /// The one that is being sent.
+    /// The message that is being sent.
     current: Option<MessageEncoder>,
 }
 
@@ -175,13 +190,15 @@ impl http_body::Body for IncrementalBody {
         let this = &mut *self;
         loop {
             if let Some(message) = &mut this.current {
-                // Others go on between any two pieces, as between any two calls.
+                // Yield to other connections between chunks if this connection's scheduling quantum
+                // has expired.
                 if scheduler::poll_expired(&this.event_loop, context) {
                     return Poll::Pending;
                 }
                 match message.next_chunk() {
                     Ok(Some(chunk)) => {
-                        // Only a message with more pieces can come to wait for its client.
+                        // Register the rows with the store, so that a stalled client cannot pin old
+                        // files. Only a message with further chunks can stall.
                         if chunk.len() >= CHUNK_BYTES {
                             message.rows.track(&this.event_loop.state().view);
                         }
@@ -233,7 +250,7 @@ mod tests {
             range_end: b"\0"[..].into(),
             ..Default::default()
         };
-        let whole = store.view().range(&all).expect("it is legal");
+        let whole = store.view().range(&all).unwrap();
         let stream = pb::RangeStreamResponse {
             range_response: Some(whole.clone()),
         };
@@ -241,16 +258,15 @@ mod tests {
             (ResponseKind::Range, whole.encode_to_vec()),
             (ResponseKind::RangeStream, stream.encode_to_vec()),
         ] {
-            let rows = store.view().list(&all).expect("it is legal");
+            let rows = store.view().list(&all).unwrap();
             let header = Some(rows.header());
             let mut message =
-                MessageEncoder::new(LazyRangeResponse { header, rows }, kind).expect("it is short");
-            let chunks: Vec<_> =
-                std::iter::from_fn(|| message.next_chunk().expect("not canceled")).collect();
+                MessageEncoder::new(LazyRangeResponse { header, rows }, kind).unwrap();
+            let chunks: Vec<_> = std::iter::from_fn(|| message.next_chunk().unwrap()).collect();
             let longest = chunks.iter().map(Bytes::len).max();
             assert!(longest < Some(CHUNK_BYTES + LAST_ROW_BYTES));
             let bytes = chunks.concat();
-            let len = u32::try_from(expected.len()).expect("it is short");
+            let len = u32::try_from(expected.len()).unwrap();
             assert_eq!(bytes[..5], [&[0][..], &len.to_be_bytes()].concat());
             assert_eq!(bytes[5..], expected);
         }

@@ -26,13 +26,15 @@ use crate::rpc::Rpc;
 use crate::spans::{StreamedRange, TraceContext};
 use crate::state::ServerState;
 
-/// Ranges of more keys are read beside the IO thread if their values may have to be opened.
+/// The maximum number of keys in a range that is read on the IO thread when its values may need
+/// decompression. Larger ranges are read on the blocking thread pool.
 const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
 
-/// Answers with more keys are not decoded to be encoded again; for fewer that costs less than to send them in pieces.
+/// The maximum number of keys for which a range response is built as a protobuf message, which is
+/// cheaper for small responses. Larger responses are encoded incrementally from the stored rows.
 const DECODED_KEYS_MAX: i64 = 4;
 
-/// The service.
+/// The `etcdserverpb.KV` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Kv {
     pub(in crate::services) event_loop: EventLoop,
@@ -125,7 +127,8 @@ impl kv_server::Kv for Kv {
     }
 }
 
-/// Answers `Range`.
+/// Handles `Range`. `is_compressed` is whether the response will be compressed, which rules out
+/// incremental encoding.
 pub(super) async fn range(
     caller: Caller,
     range: pb::RangeRequest,
@@ -144,7 +147,7 @@ pub(super) async fn range(
     }
 }
 
-/// Answers `Put`.
+/// Handles `Put`.
 pub(super) async fn put(
     caller: Caller,
     put: pb::PutRequest,
@@ -160,7 +163,7 @@ pub(super) async fn put(
     }
 }
 
-/// Answers `Txn`.
+/// Handles `Txn`.
 pub(super) async fn txn(
     caller: Caller,
     txn: pb::TxnRequest,
@@ -170,26 +173,28 @@ pub(super) async fn txn(
     Ok(large::respond(response, rows, None))
 }
 
-/// Reads a range in the name of a caller.
+/// Reads a range with the permissions of `caller` and returns the complete response.
 pub(super) async fn range_as(
     caller: &Caller,
     range: pb::RangeRequest,
 ) -> Result<pb::RangeResponse, Status> {
     match execute_range(caller, &range, false).await? {
         RangeResult::Materialized(response, _) => Ok(response),
-        RangeResult::Lazy(_) => unreachable!("it was not asked for"),
+        RangeResult::Lazy(_) => unreachable!("a lazy result was not allowed"),
     }
 }
 
-/// An answer to a range.
+/// The result of a range read.
 enum RangeResult {
-    /// With the turn that it took if it was not small: it ends when the answer is encoded.
+    /// A complete response. A large read also holds the encoding permit until its response is
+    /// encoded.
     Materialized(pb::RangeResponse, Option<QueuePermit>),
-    /// One of many rows, which are copied as they are stored.
+    /// References to the stored rows, which are encoded incrementally while the response is sent.
     Lazy(LazyRangeResponse),
 }
 
-/// The same; a large answer may still be to be made.
+/// Validates, authorizes and executes a range request. If `allow_lazy` is set, a large result may
+/// be returned as [`RangeResult::Lazy`].
 async fn execute_range(
     caller: &Caller,
     range: &pb::RangeRequest,
@@ -209,7 +214,7 @@ async fn execute_range(
     let permit = caller.permit(may_read).await?;
     let mut result = match try_read_inline(state, range, allow_lazy)? {
         Some(result) => result,
-        // In a box, so that the future of a get has no room for it.
+        // Boxed so that this rare path does not enlarge the future of a single-key read.
         None => Box::pin(read_on_blocking_pool(caller, range.clone(), allow_lazy)).await?,
     };
     state.fill(match &mut result {
@@ -220,7 +225,7 @@ async fn execute_range(
     Ok(result)
 }
 
-/// Deletes a range in the name of a caller.
+/// Deletes a range with the permissions of `caller`.
 pub(super) async fn delete_as(
     caller: &Caller,
     delete: pb::DeleteRangeRequest,
@@ -235,7 +240,8 @@ pub(super) async fn delete_as(
     }
 }
 
-/// Carries out a transaction in the name of a caller.
+/// Executes a transaction with the permissions of `caller`. A read-only transaction bypasses the
+/// Raft log.
 pub(super) async fn txn_as(
     caller: &Caller,
     txn: pb::TxnRequest,
@@ -250,7 +256,7 @@ pub(super) async fn txn_as(
         let permit = caller
             .permit(|rules, identity| permit_read_txn(rules, identity, &txn))
             .await?;
-        // As many ranges as a transaction may hold, each of any size.
+        // Always read off the IO thread, because a transaction can contain many ranges of any size.
         let view = state.view.clone();
         let response = run_blocking(move || view.read_txn(&txn)).await?;
         permit.revalidate(state)?;
@@ -267,7 +273,7 @@ pub(super) async fn txn_as(
     Ok(response)
 }
 
-/// Adds up something of all ranges that a transaction has read.
+/// Sums `measure` over all range responses in a transaction, including nested transactions.
 fn sum_of_ranges(response: &pb::TxnResponse, measure: fn(&pb::RangeResponse) -> usize) -> usize {
     let operations = response
         .responses
@@ -281,7 +287,8 @@ fn sum_of_ranges(response: &pb::TxnResponse, measure: fn(&pb::RangeResponse) -> 
     values.sum()
 }
 
-/// Compacts for this member itself. What is compacted already is done.
+/// Proposes a compaction on this member's own behalf. A revision that is already compacted counts
+/// as success.
 pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> Result<(), Status> {
     let compaction = pb::CompactionRequest {
         revision,
@@ -294,7 +301,8 @@ pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> R
     }
 }
 
-/// Reads a range if that takes no longer than a turn.
+/// Reads a range on the IO thread if it is small enough to fit in one scheduling quantum. Returns
+/// `None` otherwise.
 fn try_read_inline(
     state: &ServerState,
     range: &pb::RangeRequest,
@@ -317,8 +325,9 @@ fn try_read_inline(
     result.map(Some).map_err(|error| status(&error))
 }
 
-/// Reads a range on another thread. Those go one after the other until they are encoded, since the values of an answer may
-/// be opened for it alone, or to find their places.
+/// Reads a large range on the blocking thread pool. An event loop runs one such read at a time,
+/// because it may decompress many values. A materialized response keeps the permit until it is
+/// encoded.
 async fn read_on_blocking_pool(
     caller: &Caller,
     range: pb::RangeRequest,
@@ -340,7 +349,7 @@ fn lazy_result(rows: Listing) -> RangeResult {
     RangeResult::Lazy(LazyRangeResponse { header, rows })
 }
 
-/// The range does not look at more keys.
+/// Returns an upper bound on the number of keys that the range request reads.
 fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status> {
     if range.range_end.is_empty() || range.count_only {
         return Ok(1);
@@ -357,14 +366,16 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
     Ok(counted.count)
 }
 
-/// Whether the caller wants its answer compressed, which only a whole message can be.
+/// Returns whether the client accepts a compressed response. Compression requires encoding the
+/// whole message at once.
 fn is_compressed<T>(request: &Request<T>) -> bool {
     request
         .metadata()
         .contains_key(compression::ACCEPT_ENCODING)
 }
 
-/// Runs a long read on a thread of its own, so that the other connections of this one go on.
+/// Runs a long read on the blocking thread pool, so that it does not stall the IO thread's other
+/// connections.
 pub(super) async fn run_blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {

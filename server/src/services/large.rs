@@ -1,7 +1,7 @@
-//! Large answers are encoded beside the thread that gives them, one after the other.
+//! Encodes large gRPC responses on the blocking thread pool, one at a time per event loop.
 //!
-//! A range over everything is megabytes that are copied into one message; on that thread its other connections
-//! would wait for that.
+//! A range over all keys copies megabytes into one message. Doing that on the IO thread would stall
+//! its other connections.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -21,24 +21,27 @@ use crate::accounting::charge_to_current_client;
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler::{self, QueuePermit};
 
-/// Answers of more bytes are encoded on another thread.
+/// The maximum size of an uncompressed response that is encoded on the IO thread.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
-/// Answers of more rows are large without being measured: that would take time, too.
+/// A response with more rows is assumed to be large, because computing its encoded size would
+/// itself be slow.
 const MEASURED_ROWS_MAX: usize = 4096;
 
-/// Compressed answers of more bytes: to compress costs many times what it costs to encode.
+/// The maximum size of a response that is compressed on the IO thread. The limit is lower because
+/// compression costs many times more than encoding.
 const COMPRESSED_INLINE_BYTES_MAX: usize = 16 * 1024;
 
-/// An answer that may be large.
+/// A response extension that marks a response as possibly too large to encode on the IO thread.
 #[derive(Clone, Debug)]
 struct SizeMarker {
-    /// Whether it is so even if it is not compressed.
+    /// Whether the response is too large even if it is not compressed.
     is_large: bool,
-    /// If it was read in turn.
+    /// The encoding permit, if the read already acquired it.
     encode_permit: Option<Arc<QueuePermit>>,
 }
 
-/// An answer of some rows, which is marked if it may be large. It may have its turn already.
+/// Wraps a message with `rows` rows in a response, and marks the response if it may be large.
+/// `encode_permit` is the permit that the read acquired, if any.
 pub(super) fn respond<M: Message>(
     message: M,
     rows: usize,
@@ -61,18 +64,20 @@ pub(super) fn respond<M: Message>(
     response
 }
 
-/// What is known of an answer that is large. It is so once.
+/// Removes the size marker from a response. Returns `Some` if the response must be encoded off the
+/// IO thread.
 pub(super) fn take_marker(response: &mut Response<Body>) -> Option<LargeResponse> {
     let marker = response.extensions_mut().remove::<SizeMarker>()?;
     let is_large = marker.is_large || response.headers().contains_key("grpc-encoding");
     is_large.then_some(LargeResponse(marker.encode_permit))
 }
 
-/// The turn of a large answer, if it has it already.
+/// Indicates that a response is large. Holds the encoding permit if the read already acquired it.
 #[derive(Debug)]
 pub(super) struct LargeResponse(Option<Arc<QueuePermit>>);
 
-/// The same answer with a body that is there already.
+/// Encodes the response body on the blocking thread pool while holding the encoding permit, and
+/// returns the response with the encoded body.
 pub(super) async fn encode(
     event_loop: EventLoop,
     response: Response<Body>,
@@ -97,7 +102,7 @@ pub(super) async fn encode(
     Ok(Response::from_parts(head, Body::new(body)))
 }
 
-/// All of a body that waits for nothing.
+/// Collects all frames of a body synchronously. The body must never return `Pending`.
 fn collect_frames(body: Body) -> Vec<Result<Frame<Bytes>, Status>> {
     let mut body = pin!(body);
     let mut frames = Vec::new();
@@ -106,7 +111,7 @@ fn collect_frames(body: Body) -> Vec<Result<Frame<Bytes>, Status>> {
         match body.as_mut().poll_frame(&mut context) {
             Poll::Ready(Some(frame)) => frames.push(frame),
             Poll::Ready(None) => return frames,
-            Poll::Pending => unreachable!("a message that is there is encoded at once"),
+            Poll::Pending => unreachable!("encoding an in-memory message never waits"),
         }
     }
 }
@@ -160,7 +165,7 @@ mod tests {
             .map(|chunk| Ok::<_, Status>(Frame::data(Bytes::from_static(chunk.as_bytes()))));
         let body = Body::new(StreamBody::new(stream::iter(chunks)));
         let rebuilt = Body::new(StreamBody::new(stream::iter(collect_frames(body))));
-        let collected = rebuilt.collect().await.expect("nothing fails");
+        let collected = rebuilt.collect().await.unwrap();
         assert_eq!(collected.to_bytes(), "onetwo");
     }
 }

@@ -1,4 +1,5 @@
-//! Ends the streams of clients that want an error rather than wait for a leader.
+//! Ends the streaming RPCs of clients that require a leader (`hasleader` metadata) when the member
+//! has been leaderless for too long.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,13 +12,14 @@ use tonic::Status;
 use super::status;
 use crate::state::ServerState;
 
-/// How often the leader is looked at, in parts of the time that its loss may last.
+/// The number of leader checks within one leader-loss timeout.
 const CHECKS_PER_TIMEOUT: u32 = 6;
 
-/// What a service streams.
+/// The response stream of a streaming RPC.
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The same stream; with `required`, it ends with "no leader" once this member has known none for too long.
+/// Wraps `responses`. If `required` is set, the stream ends with a "no leader" error once this
+/// member has had no leader for the leader-loss timeout.
 pub(super) fn until_leaderless<T, S>(
     state: &Arc<ServerState>,
     required: bool,
@@ -35,7 +37,7 @@ where
         leader_lost(&state).await;
         Err(status(&RequestError::NoLeader))
     });
-    // The loss ends the stream; so does the end of the responses.
+    // End the stream when either the leader is lost or `responses` ends, which `None` marks.
     let merged = stream::select(
         responses.map(Some).chain(stream::iter([None])),
         lost.map(Some),
@@ -52,7 +54,7 @@ where
     )
 }
 
-/// Returns when this member has known no leader for too long.
+/// Completes once this member has had no leader for the leader-loss timeout.
 async fn leader_lost(state: &ServerState) {
     let timeout = state.limits.leader_loss;
     let mut last_seen = Instant::now();

@@ -1,11 +1,12 @@
-//! The Lease service: grant and revoke through the log, renewals and remaining times by the leader.
+//! The Lease service. Grants and revocations go through the Raft log; the leader handles renewals
+//! and TTL queries.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use quorate_core::auth::{Identity, Rules};
-use quorate_core::boundary::{Request as NodeRequest, Response as Answer};
+use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::request::LEASE_GRANT_BYTES;
 use quorate_core::types::LeaseId;
 use quorate_net::grpc::etcdserverpb::lease_server;
@@ -20,11 +21,12 @@ use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::spans::TraceContext;
 
-/// Renewals of one stream that are under way at once; they are answered in their order. A client with thousands of leases
-/// asks for all at the same time, and one round of heartbeats confirms as many as wait for it.
+/// The maximum number of concurrent renewals on one keep-alive stream. A client with thousands of
+/// leases renews them all at once, and pipelining lets one heartbeat round confirm many renewals.
+/// Responses stay in request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
 
-/// The service.
+/// The `etcdserverpb.Lease` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub(in crate::services) event_loop: EventLoop,
@@ -55,7 +57,7 @@ impl lease_server::Lease for Lease {
         caller.authorize(Rpc::LeaseRevoke).await?;
         let revoke = request.into_inner();
         match propose(&caller, |internal| internal.lease_revoke = Some(revoke)).await? {
-            Answer::LeaseRevoke(mut response) => {
+            NodeResponse::LeaseRevoke(mut response) => {
                 caller.state().fill(&mut response.header);
                 Ok(Response::new(response))
             }
@@ -80,7 +82,7 @@ impl lease_server::Lease for Lease {
                     state.metrics.thread().keep_alive_broken.increment();
                 }
             })?;
-            // The revision is the one when the request was read.
+            // The response header carries the revision at the time the request was received.
             Ok(request.map(|request| ((request, state.header(0)), (state, requests))))
         });
         let renewals = pipelined(incoming, move |(request, header)| {
@@ -116,7 +118,8 @@ impl lease_server::Lease for Lease {
             .map_err(|error| status(&error))?;
         permit.map_or(Ok(()), |permit| permit.revalidate(caller.state()))?;
         if request.keys {
-            // The leader may know of keys that this member has not heard of yet.
+            // Check the returned keys too: the leader may report keys that this member has not
+            // applied yet.
             let may_read_all = |rules: &Rules, identity: &Identity| {
                 let mut keys = response.keys.iter();
                 keys.try_for_each(|key| rules.permit_range(identity, key, &[]))
@@ -141,7 +144,7 @@ impl lease_server::Lease for Lease {
             .await
             .map_err(|error| status(&error))?
         {
-            Answer::LeaseLeases(mut response) => {
+            NodeResponse::LeaseLeases(mut response) => {
                 permit.revalidate(caller.state())?;
                 caller.state().fill(&mut response.header);
                 Ok(Response::new(response))
@@ -151,7 +154,8 @@ impl lease_server::Lease for Lease {
     }
 }
 
-/// What is answered to each request, in their order, with up to [`RENEWALS_AHEAD`] of them under way.
+/// Runs `handler` on up to [`PIPELINED_RENEWALS_MAX`] requests concurrently, and yields the results
+/// in request order.
 fn pipelined<T, A, F: Future<Output = Result<A, Status>>>(
     requests: impl Stream<Item = Result<T, Status>>,
     handler: impl Fn(T) -> F,
@@ -163,7 +167,7 @@ fn pipelined<T, A, F: Future<Output = Result<A, Status>>>(
     responses.buffered(PIPELINED_RENEWALS_MAX)
 }
 
-/// Renews a lease in the name of a caller.
+/// Renews a lease with the permissions of `caller`.
 async fn renew_as(
     caller: &Caller,
     id: i64,
@@ -182,7 +186,7 @@ async fn renew_as(
     })
 }
 
-/// Grants a lease in the name of a caller.
+/// Grants a lease with the permissions of `caller`.
 pub(super) async fn grant_as(
     caller: &Caller,
     mut grant: pb::LeaseGrantRequest,
@@ -190,14 +194,14 @@ pub(super) async fn grant_as(
     quota::check(caller, LEASE_GRANT_BYTES).await?;
     let ticket = caller.event_loop().take_ticket();
     if grant.id == 0 {
-        // As etcd picks it: the request id without its sign.
+        // As in etcd, the lease ID is the request ID with the sign bit cleared.
         grant.id = (ticket.0 & i64::MAX as u64) as i64;
     }
     let granted = propose_with_ticket(ticket, caller, |internal| {
         internal.lease_grant = Some(grant);
     });
     match granted.await? {
-        Answer::LeaseGrant(mut response) => {
+        NodeResponse::LeaseGrant(mut response) => {
             caller.state().fill(&mut response.header);
             Ok(response)
         }
@@ -214,7 +218,8 @@ mod tests {
 
     #[test]
     fn renewals_are_pipelined_and_stay_in_order() {
-        // None is answered before all are asked for.
+        // The barrier blocks every renewal until all have started, so sequential handling would
+        // never finish.
         let barrier = Barrier::new(PIPELINED_RENEWALS_MAX);
         let incoming = stream::iter((0..PIPELINED_RENEWALS_MAX).map(Ok));
         let responses = pipelined(incoming, |id| {

@@ -1,8 +1,9 @@
-//! The Maintenance service: status, hashes, alarms, leadership.
+//! The Maintenance service: status, alarms, hashes, defragmentation, snapshots, leadership transfer
+//! and downgrade.
 
 use std::time::Instant;
 
-use quorate_core::boundary::{Request as NodeRequest, Response as Answer};
+use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::checkpoint::CheckpointError;
 use quorate_core::error::RequestError;
 use quorate_core::types::{MemberId, Revision};
@@ -20,7 +21,7 @@ use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::{ServerState, is_v38_client};
 
-/// The service.
+/// The `etcdserverpb.Maintenance` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Maintenance {
     pub(in crate::services) event_loop: EventLoop,
@@ -49,9 +50,9 @@ impl maintenance_server::Maintenance for Maintenance {
         } else {
             caller.require_admin().await?;
         }
-        // Also a GET goes through the log in etcd: the answer is linearizable.
+        // As in etcd, even a GET goes through the Raft log, which makes the response linearizable.
         match propose(&caller, |internal| internal.alarm = Some(alarm)).await? {
-            Answer::Alarm(mut response) => {
+            NodeResponse::Alarm(mut response) => {
                 caller.state().fill(&mut response.header);
                 Ok(Response::new(response))
             }
@@ -113,7 +114,8 @@ impl maintenance_server::Maintenance for Maintenance {
         }))
     }
 
-    /// There is nothing to stop the world for: a new image has no free pages.
+    /// Defragments by writing a new checkpoint, which has no free pages. Requests continue to be
+    /// served meanwhile.
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
@@ -156,7 +158,8 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 }
 
-/// Hashes everything that is applied now, off the event loop. Also returns its revision.
+/// Hashes the currently applied state on the blocking thread pool. Returns the hash and the
+/// revision that it covers.
 async fn hash_data(event_loop: &EventLoop) -> Result<(u32, Revision), Status> {
     loop {
         let job = snapshot::pin_applied_state(event_loop).await?;
@@ -203,7 +206,7 @@ fn status_response(state: &ServerState) -> pb::StatusResponse {
         errors,
         db_size_in_use: saturating_i64(member_status.size_in_use_bytes),
         is_learner: member_status.is_learner,
-        // The format of the store follows the cluster version once that is decided.
+        // The storage version equals the cluster version once the cluster has agreed on one.
         storage_version: member_status.cluster_version.clone().unwrap_or_default(),
         db_size_quota: state.limits.quota_bytes,
         downgrade_info: Some(downgrade_info),
@@ -214,7 +217,7 @@ fn saturating_i64(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
-/// Leadership moves only from here, and only to a voter.
+/// Checks that this member is the leader and that `target` is a voting member.
 fn check_transfer(state: &ServerState, target: MemberId) -> Result<(), RequestError> {
     let member_status = state.status();
     if member_status.leader != Some(state.member) {

@@ -1,8 +1,9 @@
 //! The gRPC services of etcd's client API.
 //!
-//! A service decodes, asks the node or reads the view, and encodes; it decides nothing about the store. The stubs
-//! are tonic's; [`Services::call`] is their router and the place of what holds for every call: overload, metadata,
-//! learners.
+//! A service decodes a request, passes it to the node or reads the store, and encodes the response.
+//! All storage logic is in the core. [`Services::call`] routes calls to tonic's generated stubs and
+//! applies the checks common to all calls: load shedding, metadata validation and learner
+//! restrictions.
 
 mod admission;
 mod api_version;
@@ -81,7 +82,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// The services of a member.
+    /// Creates the services for one event loop.
     pub(crate) fn new(event_loop: EventLoop) -> Self {
         let receive_max = event_loop.state().limits.receive_bytes_max();
         let clone_loop = || event_loop.clone();
@@ -142,12 +143,12 @@ impl Services {
         }
     }
 
-    /// Where these services ask the node.
+    /// Returns the event loop through which these services send requests to the node.
     pub(crate) fn event_loop(&self) -> &EventLoop {
         &self.event_loop
     }
 
-    /// Begins to answer one gRPC call.
+    /// Admits and routes one gRPC call, and returns the future of its response.
     pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> ResponseFuture {
         let (call, profile, admitted) =
             self.admit(Rpc::from_path(request.uri().path()), &mut request);
@@ -163,7 +164,8 @@ impl Services {
         }
     }
 
-    /// Counts a call that has come, and says whether it is served.
+    /// Starts the metrics and trace span for a new call, detects the client's API version, and runs
+    /// the admission checks.
     fn admit<B>(
         &self,
         rpc: Option<Rpc>,
@@ -186,7 +188,8 @@ impl Services {
         (call, profile, admitted)
     }
 
-    /// Each server is cloned for its call alone: that is a counted reference and its limits.
+    /// Dispatches a call to the tonic server for its service. Cloning a server per call is cheap:
+    /// it copies an `Arc` and the size limits.
     fn route(&self, request: Request<Body>) -> HandlerFuture {
         let path = request.uri().path();
         let service = path
@@ -208,7 +211,7 @@ impl Services {
     }
 }
 
-/// A call that is being answered. Small on purpose: it is moved a few times.
+/// The future of a gRPC call's response. It is kept small because it is moved several times.
 pub(crate) struct ResponseFuture {
     services: Arc<Services>,
     call: CallTracker,
@@ -216,7 +219,7 @@ pub(crate) struct ResponseFuture {
     handler: HandlerFuture,
 }
 
-/// What makes the answer.
+/// The future of the service handler that produces a response.
 type HandlerFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 fn reject(error: Status) -> HandlerFuture {
@@ -246,12 +249,13 @@ impl Future for ResponseFuture {
     }
 }
 
-/// The gRPC status of a refused request.
+/// Converts a request error to a gRPC status.
 fn status(error: &RequestError) -> Status {
     Status::new(Code::from(error.code() as i32), error.message())
 }
 
-/// The status of an answer of another kind than the request: a bug, but no reason to end the process.
+/// Returns the status for a node response whose type does not match the request. That is a bug, but
+/// not one that justifies exiting.
 fn mismatch() -> Status {
     Status::internal("quorate: internal error: unexpected response type")
 }

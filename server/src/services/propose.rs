@@ -1,4 +1,4 @@
-//! The way of a request into the log and of a read past it.
+//! Submits requests to Raft: proposals for writes, and ReadIndex for linearizable reads.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,7 +15,8 @@ use super::{mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
-/// Puts a request through the log in the name of its caller. `fill` sets the one request in it.
+/// Proposes a request on behalf of `caller` and waits until it is applied. `fill` must set exactly
+/// one request field.
 pub(super) async fn propose(
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
@@ -24,7 +25,7 @@ pub(super) async fn propose(
     propose_with_ticket(ticket, caller, fill).await
 }
 
-/// The same under a ticket drawn before.
+/// Like [`propose`], but uses a ticket (request ID) that was allocated in advance.
 pub(super) async fn propose_with_ticket(
     ticket: Ticket,
     caller: &Caller,
@@ -44,7 +45,7 @@ pub(super) async fn propose_with_ticket(
         })
 }
 
-/// Puts a request through the log without waiting for what becomes of it.
+/// Proposes a request without waiting for the result, and ignores any error.
 pub(super) fn propose_detached(
     event_loop: &EventLoop,
     identity: Identity,
@@ -56,7 +57,8 @@ pub(super) fn propose_detached(
     }
 }
 
-/// The log entry of a request. Not part of the future, which would hold the large message for its whole life.
+/// Encodes a request as a Raft entry and validates it. This is a separate, synchronous function so
+/// that the proposal's future does not hold the large `InternalRaftRequest`.
 fn encode(
     state: &ServerState,
     ticket: Ticket,
@@ -80,14 +82,15 @@ fn encode(
     if entry.len() > state.limits.request_bytes_max {
         return Err(status(&RequestError::RequestTooLarge));
     }
-    // A put is flat, and what nearly all entries are: only for others the look costs nothing that counts.
+    // Validation decodes the entry again, so skip it for puts: they have no nesting to check, and
+    // they make up nearly all entries.
     if !is_put {
         entry::check(&entry).map_err(|error| status(&error))?;
     }
     Ok(entry)
 }
 
-/// Waits until a read of the view sees everything that was committed when this was called.
+/// Waits until the local store reflects everything that was committed before this call (ReadIndex).
 pub(super) async fn read_index(event_loop: &EventLoop) -> Result<(), Status> {
     match event_loop.request(Request::ReadIndex).await {
         Ok(Response::ReadReady) => Ok(()),

@@ -1,7 +1,8 @@
-//! The quota, before a request is proposed: one that does not fit raises the alarm and is refused, as in etcd.
+//! Checks the storage quota before a request is proposed. As in etcd, a request that exceeds the
+//! quota is rejected and raises the NOSPACE alarm.
 //!
-//! Requests already in flight are checked again when they are applied. A member near its
-//! memory limit rejects the same requests with the same error; `memory::monitor` raises that alarm.
+//! Requests already in flight are checked again when they are applied. A member near its memory
+//! limit rejects the same requests with the same error; `memory::monitor` raises that alarm.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
@@ -14,13 +15,14 @@ use super::propose::propose;
 use super::status;
 use crate::event_loop::EventLoop;
 
-/// Refuses a request of this cost if it does not fit.
+/// Rejects a request that adds `cost_bytes` if it would exceed the quota or the member is near its
+/// memory limit.
 pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
-    // Almost every request fits: nothing is shared with other threads for it but a number that is read.
+    // Almost every request fits, so this path takes no lock and only reads a shared counter.
     let state = caller.state();
     let fits = fits_quota(state.size_bytes(), cost_bytes, state.limits.quota_bytes);
     if !fits {
-        // The request is refused whether or not the others have heard of it.
+        // Reject the request even if raising the alarm fails.
         let _ = set_no_space_alarm(caller.event_loop(), AlarmAction::Activate).await;
         return Err(status(&RequestError::NoSpace));
     }

@@ -1,8 +1,9 @@
-//! RangeStream: a range in chunks, all of one revision.
+//! `RangeStream`: returns a range as a stream of chunks, all read at the same revision.
 //!
-//! Merging the chunks field by field gives the answer of Range: each holds keys, only the last one the header, `more`
-//! and `count`. The first chunk is small; then they double or halve to come near the size that a request may have. A
-//! range that is sorted by anything but its keys has no place to go on from, and comes in one piece.
+//! Merging the chunks field by field gives the `Range` response: every chunk holds keys, and only
+//! the last has the header, `more` and `count`. The first chunk is small; the key count then
+//! doubles or halves to bring the chunk size close to the maximum request size. A range that is not
+//! sorted by key cannot be resumed, so it is sent as one chunk.
 
 use std::sync::Arc;
 
@@ -19,27 +20,27 @@ use super::{kv, status};
 use crate::spans::OperationSpan;
 use crate::state::ServerState;
 
-/// Keys of the first chunk.
+/// The number of keys in the first chunk.
 const FIRST_CHUNK_KEYS: i64 = 10;
 
-/// The stream's place in the range.
+/// The position of a `RangeStream` call within its range.
 #[derive(Debug)]
 struct RangeCursor {
-    /// The range from the next key on, at the pinned revision.
+    /// The request for the unsent part of the range, at the revision of the first read.
     remaining: pb::RangeRequest,
-    /// Keys that `limit` still allows; `None` without a limit.
+    /// The number of keys that the request's `limit` still allows, or `None` if there is no limit.
     remaining_limit: Option<i64>,
     chunk_keys: i64,
-    /// A chunk should be about as large.
+    /// The target size of a chunk.
     chunk_bytes: usize,
-    /// Header and count of the first read, for the last chunk.
+    /// The header and total key count from the first read, which are sent with the last chunk.
     first: Option<(pb::ResponseHeader, i64)>,
     ended: bool,
-    /// If the call is traced; it ends with the stream.
+    /// The trace span, if the call is traced. It ends when the stream is dropped.
     _span: Option<OperationSpan>,
 }
 
-/// The chunks of a range whose request was checked.
+/// Returns the stream of chunks for `range`, which must already be validated and authorized.
 pub(super) fn chunks(
     state: &Arc<ServerState>,
     range: pb::RangeRequest,
@@ -73,7 +74,7 @@ pub(super) fn chunks(
     ))
 }
 
-/// The same as messages, made whole.
+/// Converts lazy chunks to complete protobuf messages, on the blocking thread pool.
 pub(super) fn materialize(
     chunks: ResponseStream<LazyRangeResponse>,
 ) -> ResponseStream<pb::RangeStreamResponse> {
@@ -103,7 +104,8 @@ impl RangeCursor {
         }
     }
 
-    /// Whether the next chunk is found in less than a turn: of a past revision the first one counts the keys.
+    /// Returns whether the next chunk is cheap enough to read on the IO thread. The first chunk at
+    /// a past revision is not, because it must count all keys in the range.
     fn can_read_inline(&self, state: &ServerState) -> bool {
         let is_counted = self.first.is_some() || self.remaining.revision <= 0;
         is_counted && self.chunk_keys <= state.limits.inline_range_keys_max
@@ -139,7 +141,7 @@ impl RangeCursor {
             Ok(LazyRangeResponse { header: None, rows })
         } else {
             self.ended = true;
-            let (header, count) = self.first.take().expect("set by the first read");
+            let (header, count) = self.first.take().expect("the first read stored the header");
             rows.count = count;
             Ok(LazyRangeResponse {
                 header: Some(header),
@@ -157,7 +159,7 @@ impl RangeCursor {
     }
 }
 
-/// Refuses what cannot be streamed.
+/// Rejects a request with options that `RangeStream` does not support.
 pub(super) fn check(range: &pb::RangeRequest) -> Result<(), Status> {
     quorate_core::request::check_range_stream(range).map_err(|error| status(&error))
 }
@@ -169,12 +171,12 @@ mod tests {
 
     use super::*;
 
-    /// The keys of each chunk.
+    /// Streams the range and returns the keys of each chunk.
     fn chunk_keys_of(view: &View, range: pb::RangeRequest) -> Vec<Vec<String>> {
         let mut cursor = RangeCursor::new(range, 1 << 20);
         let mut chunks = Vec::new();
         while !cursor.ended {
-            let chunk = cursor.next(view).expect("readable").materialize();
+            let chunk = cursor.next(view).unwrap().materialize();
             let keys = chunk.kvs.iter();
             let keys = keys.map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
             chunks.push(keys.collect());
@@ -182,7 +184,8 @@ mod tests {
         chunks
     }
 
-    /// Keys of which the last comes first by its revision, in a store and as they are called; and a range of all.
+    /// Returns a store whose keys were written in reverse order, the keys in ascending order, and a
+    /// request for all of them.
     fn fixture() -> (Store, Vec<String>, pb::RangeRequest) {
         let mut store = Store::new();
         let keys: Vec<String> = (0..25).map(|number| format!("k{number:02}")).collect();

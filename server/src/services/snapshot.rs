@@ -1,10 +1,12 @@
-//! Maintenance.Snapshot: the image that a checkpoint would be now, as `etcdctl snapshot save` stores it.
+//! `Maintenance.Snapshot`: streams a snapshot of the applied state, in the format that
+//! `etcdctl snapshot save` stores.
 //!
 //! ```text
-//!   image of what is applied ─► blobs of 32 KiB, remaining_bytes down to 0 ─► SHA-256 of all of it
+//!   applied state ─► 32 KiB blobs, remaining_bytes counting down to 0 ─► SHA-256 of all blobs
 //! ```
 //!
-//! The image is made while it is sent ([`super::image`]); the checkpoint on the disk has no part in it.
+//! The snapshot is generated while it is sent (see [`super::snapshot_writer`]). The checkpoint on
+//! disk is not used.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -30,36 +32,38 @@ use crate::metrics::Metrics;
 use crate::state::is_v38_client;
 use crate::state::transfers::{Slot, SnapshotStream, Transfer};
 
-/// The size of a blob, etcd's.
+/// The size of the blob in each response message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 
-/// Where an image is kept that its receiver is too slow for: beside the checkpoints, whose stale files it is removed
-/// with.
+/// The name of the spill file for a slow client. It is created in the checkpoint directory, so it
+/// is cleaned up together with stale checkpoint files.
 const SPILL_FILE_NAME: &str = "db.tmp.backup";
 
-/// The rest of an image that is being sent.
+/// Splits a snapshot into `SnapshotResponse` messages.
 #[derive(Debug)]
 struct BlobStream {
     receiver: SnapshotReceiver,
-    /// What was taken and not sent.
+    /// Data that was received from the writer but not yet sent.
     buffered: Bytes,
-    /// Where what is left is read from, if not from the taker.
+    /// The spill file that holds the remaining data, if the writer spilled to disk.
     spilled: Option<File>,
     remaining: u64,
     version: String,
-    /// Of the moment that the image shows; for clients that know it.
+    /// The response header at the snapshot's revision. Set only for clients that support etcd 3.8's
+    /// fields.
     header: Option<pb::ResponseHeader>,
     ended: bool,
-    /// When it was asked for.
+    /// The time at which the snapshot was requested.
     start: Instant,
     metrics: Arc<Metrics>,
 }
 
-/// Brings the image up to everything that was applied when this was called.
+/// Waits for a checkpoint that includes everything applied before this call.
 pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status> {
     let target_index = event_loop.state().status().applied;
     loop {
-        // One that was under way answers too, and may be older than this call.
+        // A checkpoint that was already in progress also completes this request, but may be too
+        // old. Retry in that case.
         match event_loop
             .request(Request::Checkpoint)
             .await
@@ -72,7 +76,8 @@ pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status>
     }
 }
 
-/// The image in blobs, and their digest.
+/// Starts a snapshot and returns its response stream: the data blobs, followed by their SHA-256
+/// digest.
 pub(super) async fn stream_snapshot(
     event_loop: &EventLoop,
 ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
@@ -118,11 +123,12 @@ async fn next_message(slot: &Slot<SnapshotStream>) -> Result<Option<pb::Snapshot
     message
 }
 
-/// Has an image made of what is applied now, when it is its turn.
+/// Waits until no other snapshot is being generated, then starts a snapshot of the applied state on
+/// a background thread.
 pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSnapshot, Status> {
     let state = event_loop.state();
     let permit = Arc::clone(&state.backup_permit).acquire_owned().await;
-    let permit = permit.expect("turns are taken as long as there is a server");
+    let permit = permit.expect("the snapshot semaphore is never closed");
     let job = pin_applied_state(event_loop).await?;
     let (index, revision) = (job.index(), job.revision());
     let (writer, receiver) = snapshot_channel(
@@ -155,7 +161,7 @@ pub(super) async fn pin_applied_state(event_loop: &EventLoop) -> Result<SharedJo
 }
 
 impl BlobStream {
-    /// The next message; none after the digest.
+    /// Returns the next message, or `None` after the digest has been sent.
     async fn next(&mut self) -> Result<Option<pb::SnapshotResponse>, Status> {
         if self.ended {
             return Ok(None);
@@ -170,7 +176,8 @@ impl BlobStream {
                 && let Some(spilled) = &mut self.spilled
             {
                 let length = self.remaining.min(BLOB_BYTES as u64);
-                let mut blob = vec![0; usize::try_from(length).expect("a blob is small")];
+                let mut blob =
+                    vec![0; usize::try_from(length).expect("a blob is at most BLOB_BYTES long")];
                 spilled
                     .read_exact(&mut blob)
                     .map_err(|it| spill_read_error(&it))?;

@@ -1,14 +1,15 @@
-//! The image of a backup on its way: made on a thread of its own, taken by a stream.
+//! Generates a snapshot on a background thread and streams it through a bounded queue, spilling to
+//! disk if the client is slow.
 //!
 //! ```text
-//!   rows, pinned ─► pages ─► SHA-256 ─┬─► a few pieces of a mebibyte ─────► stream
-//!                                     └─► a file without a name, once ────►
-//!                                         the stream was waited for too long
+//!   pinned rows ─► bbolt pages ─► SHA-256 ─┬─► queue of a few 1 MiB chunks ──► receiver
+//!                                          └─► unlinked spill file ──────────►
 //! ```
 //!
-//! No disk is written for a client that keeps up. While an image is made no compaction removes rows; a client that is
-//! slow must not hold that up, so that what it does not take in [`PATIENCE`] goes to a file. One image is made at a time:
-//! the next backup waits for its turn, and a compaction comes in between.
+//! A client that keeps up causes no disk writes. The pinned rows block compaction, which a slow
+//! client must not delay: once the writer has waited [`SPILL_TIMEOUT`] in total, it writes the
+//! remainder to a spill file. Only one snapshot is generated at a time, so compaction can run
+//! between two snapshots.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -26,33 +27,36 @@ use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
 
-/// How long a maker waits for its client, all in all. In simulated time threads cannot wait for each other.
+/// The total time that the writer waits for a slow client before spilling to disk. Zero under
+/// madsim, where threads cannot block on each other.
 pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) { 0 } else { 10 });
 
-/// Pieces, of about a mebibyte each, that a client may be behind before it is waited for.
+/// The maximum number of queued chunks, each about 1 MiB, before the writer waits for the client.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// Free space that a spill file leaves: two WAL segments. Unlike a checkpoint, it keeps its space
-/// for as long as its client takes, so the WAL cannot wait for it.
+/// The free disk space that a spill file must leave: two WAL segments. Unlike a checkpoint, a spill
+/// file holds its space for as long as the client takes, so the WAL cannot wait for that space to
+/// be freed.
 #[cfg(not(madsim))]
 const SPILL_RESERVE_BYTES: u64 = 128 << 20;
 
-/// What the stream is given: the length; pages; then perhaps the rest of them; the digest. Nothing comes after a failure.
+/// A message from the snapshot writer. The sequence is `Length`, any number of `Data`, optionally
+/// `Spilled`, then `Digest`. `Failed` ends the sequence at any point.
 #[derive(Debug)]
 pub(crate) enum SnapshotChunk {
-    /// Of the whole image.
+    /// The size of the snapshot in bytes, excluding the digest.
     Length(u64),
-    /// The next bytes.
+    /// The next bytes of the snapshot.
     Data(Bytes),
-    /// All that is left, in a file that is read from its beginning.
+    /// All remaining bytes, in a spill file that is positioned at its start.
     Spilled(File),
-    /// SHA-256 of the image.
+    /// The SHA-256 digest of the snapshot.
     Digest([u8; 32]),
-    /// Why there is no more.
+    /// The error that ended the snapshot.
     Failed(String),
 }
 
-/// How far the stream is behind.
+/// Bounds the number of chunks queued between the writer and the receiver.
 #[derive(Debug, Default)]
 struct Backpressure {
     state: Mutex<QueueState>,
@@ -61,9 +65,9 @@ struct Backpressure {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// Pages that were given and not taken.
+    /// The number of data chunks that were sent but not yet received.
     queued_chunks: usize,
-    /// The receiver has gone.
+    /// Whether the receiver has been dropped.
     is_closed: bool,
 }
 
@@ -73,42 +77,40 @@ impl Backpressure {
     }
 }
 
-/// Makes one image.
+/// Generates one snapshot and sends it to a [`SnapshotReceiver`].
 #[derive(Debug)]
 pub(super) struct SnapshotWriter {
     job: SharedJob,
     chunks: mpsc::UnboundedSender<SnapshotChunk>,
     backpressure: Arc<Backpressure>,
-    /// What is left of [`PATIENCE`].
+    /// The unused part of [`SPILL_TIMEOUT`].
     wait_budget: Duration,
-    /// Where the rest goes that is not taken in time.
+    /// Receives the remaining data once the wait budget is used up.
     spill: SpillFile,
     metrics: Arc<Metrics>,
 }
 
-/// An image on its way, and what it shows.
+/// A snapshot that is being generated, with the Raft index and revision of its contents.
 #[derive(Debug)]
 pub(crate) struct StreamedSnapshot {
-    /// The last entry that is in it.
-    #[cfg_attr(
-        madsim,
-        expect(dead_code, reason = "backups that make themselves want it")
-    )]
+    /// The index of the last Raft entry included in the snapshot.
+    #[cfg_attr(madsim, expect(dead_code, reason = "only continuous backup uses it"))]
     pub(crate) index: Index,
-    /// The revision of its store.
+    /// The store revision of the snapshot.
     pub(crate) revision: Revision,
-    /// Where it arrives.
+    /// Receives the snapshot's contents.
     pub(crate) receiver: SnapshotReceiver,
 }
 
-/// The stream's end.
+/// The receiving end of a snapshot stream. Dropping it stops the writer.
 #[derive(Debug)]
 pub(crate) struct SnapshotReceiver {
     chunks: mpsc::UnboundedReceiver<SnapshotChunk>,
     backpressure: Arc<Backpressure>,
 }
 
-/// A maker for an image of `job`, and its receiver. `spill` is a path that nothing else has.
+/// Creates a connected writer and receiver for a snapshot of `job`. `spill` is the path for the
+/// spill file, and must not be in use.
 pub(super) fn snapshot_channel(
     job: SharedJob,
     spill: PathBuf,
@@ -138,10 +140,10 @@ pub(super) fn snapshot_channel(
 }
 
 impl SnapshotWriter {
-    /// Makes all of it. Blocks; ends early when the receiver has gone.
+    /// Generates the whole snapshot, blocking the thread. Stops early if the receiver is dropped.
     pub(super) fn run(mut self) {
         let result = self.write();
-        // The rows are free before the client hears of the end.
+        // Unpin the rows before the client learns that the snapshot is complete.
         drop(self.job);
         let sent = match result {
             Ok(digest) => {
@@ -153,7 +155,7 @@ impl SnapshotWriter {
             }
             Err(error) => self.chunks.send(SnapshotChunk::Failed(error.to_string())),
         };
-        // A receiver that has gone does not mind.
+        // Sending fails only if the receiver was dropped, which needs no handling.
         drop(sent);
     }
 
@@ -189,7 +191,8 @@ impl SnapshotWriter {
 }
 
 impl Backpressure {
-    /// Waits until there is room for a piece, and takes it; false when patience ends before.
+    /// Waits for a free slot in the queue and reserves it, deducting the time from `wait_budget`.
+    /// Returns `false` if the budget runs out first.
     fn reserve(&self, wait_budget: &mut Duration) -> Result<bool, DiskError> {
         let start = Instant::now();
         let is_full =
@@ -211,7 +214,7 @@ impl Backpressure {
 }
 
 impl SnapshotReceiver {
-    /// The next piece; `None` if the maker has ended before its time.
+    /// Returns the next chunk, or `None` if the writer has exited.
     pub(crate) async fn next(&mut self) -> Option<SnapshotChunk> {
         let chunk = self.chunks.recv().await;
         if matches!(chunk, Some(SnapshotChunk::Data(_))) {
@@ -230,11 +233,12 @@ impl Drop for SnapshotReceiver {
     }
 }
 
-/// The part of an image that was not taken in time: a file that is gone when it is closed.
+/// An unlinked temporary file that holds the part of a snapshot that the client did not read in
+/// time.
 #[derive(Debug)]
 struct SpillFile {
     path: PathBuf,
-    /// There is none before the first byte.
+    /// The file, which is created by the first write.
     file: Option<File>,
 }
 
@@ -250,14 +254,15 @@ impl SpillFile {
             crate::disk::space::check(file, bytes.len() as u64, SPILL_RESERVE_BYTES)
                 .map_err(|error| self.failed(&error))?;
         }
-        let file = self.file.as_mut().expect("it was just made");
-        // Not for the sake of durability: hundreds of mebibytes that reach the device at once hold up the log's syncs.
+        let file = self.file.as_mut().expect("the spill file has been created");
+        // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being
+        // flushed at once, which would delay WAL syncs.
         let written = file.write_all(bytes).and_then(|()| file.sync_data());
         written.map_err(|error| self.failed(&error))
     }
 
     fn create(&self) -> io::Result<File> {
-        // A checkpoint that starts meanwhile removes this name too.
+        // Ignore a missing file, because a concurrent checkpoint also removes this path.
         let unlink = || match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -308,7 +313,7 @@ mod tests {
 
     const NEVER: Duration = Duration::from_secs(3600);
 
-    /// A store whose image is larger than what may be on its way.
+    /// Returns a store whose snapshot is larger than the chunk queue.
     fn store() -> Store {
         let mut store = Store::new();
         for number in 0..12_000_u32 {
@@ -348,13 +353,13 @@ mod tests {
         }
     }
 
-    /// All that is left, checked against its length and digest.
+    /// Receives the rest of the snapshot, verifies its length and digest, and returns its bytes.
     fn receive_all(receiver: &mut SnapshotReceiver) -> Vec<u8> {
         use std::io::Read as _;
         let mut length = 0;
         let mut bytes = Vec::new();
         loop {
-            match receiver.chunks.blocking_recv().expect("a digest ends it") {
+            match receiver.chunks.blocking_recv().unwrap() {
                 SnapshotChunk::Length(total) => length = total,
                 SnapshotChunk::Data(data) => {
                     bytes.extend_from_slice(&data);
@@ -375,12 +380,9 @@ mod tests {
     }
 
     fn assert_snapshot_matches(store: &Store, bytes: Vec<u8>) {
-        let loaded = quorate_core::checkpoint::load(bytes.into()).expect("an image, sealed");
+        let loaded = quorate_core::checkpoint::load(bytes.into()).unwrap();
         let rows: Result<Vec<_>, _> = loaded.rows.collect();
-        assert_eq!(
-            rows.expect("whole"),
-            store.view().history((0, 0), usize::MAX)
-        );
+        assert_eq!(rows.unwrap(), store.view().history((0, 0), usize::MAX));
     }
 
     #[test]
@@ -397,7 +399,7 @@ mod tests {
     fn slow_client_spills_to_disk_and_does_not_block_compaction() {
         let mut store = store();
         let mut fixture = start_writer(&store, Duration::ZERO);
-        // It ends although nothing is taken.
+        // The writer finishes even though the client reads nothing.
         fixture.writer.join().unwrap();
         assert_eq!(
             fixture.receiver.backpressure.lock().queued_chunks,
@@ -405,16 +407,16 @@ mod tests {
         );
         assert!(fixture.metrics.work.backup_spilled.value() > 8 << 20);
         let names = std::fs::read_dir(fixture.directory.path()).unwrap();
-        assert_eq!(names.count(), 0, "what was spilled has no name");
+        assert_eq!(names.count(), 0, "the spill file is unlinked");
         let view = store.view();
         let before = view.history((0, 0), usize::MAX);
         store.compact(view.revision()).unwrap();
         let steps = (0..1000).position(|_| store.compact_step(10_000));
-        assert!(steps.is_some(), "nothing holds the compaction off");
-        let loaded = quorate_core::checkpoint::load(receive_all(&mut fixture.receiver).into())
-            .expect("sealed");
+        assert!(steps.is_some(), "compaction is not blocked");
+        let loaded =
+            quorate_core::checkpoint::load(receive_all(&mut fixture.receiver).into()).unwrap();
         let rows: Result<Vec<_>, _> = loaded.rows.collect();
-        assert_eq!(rows.expect("whole"), before);
+        assert_eq!(rows.unwrap(), before);
     }
 
     #[test]
@@ -422,7 +424,7 @@ mod tests {
         let store = store();
         let fixture = start_writer(&store, NEVER);
         drop(fixture.receiver);
-        // It would wait for ever.
+        // The join would hang if the writer kept waiting for the dropped receiver.
         fixture.writer.join().unwrap();
         assert_eq!(fixture.metrics.work.backup_spilled.value(), 0);
     }

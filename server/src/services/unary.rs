@@ -1,8 +1,10 @@
-//! The calls that nearly all load consists of, without the generated stubs: one plain message in, one out.
+//! Fast path for `Range`, `Put` and `Txn`, which make up nearly all load. It bypasses tonic's
+//! generated stubs.
 //!
-//! The stubs treat every call as a stream, with its buffers and layers of futures. Here the same functions of the service
-//! are called directly. Whatever else a body turns out to hold goes to the stubs after all, with the bytes that were read:
-//! they alone refuse messages, so that there is one set of rules and texts.
+//! The stubs treat every call as a stream, which adds buffers and layers of futures. This module
+//! calls the same service functions directly. Any body other than a single valid, uncompressed
+//! message falls back to the stubs, together with the bytes already read. Only the stubs reject
+//! messages, so the validation rules and error texts exist once.
 
 use std::future::{poll_fn, ready};
 use std::pin::{Pin, pin};
@@ -27,16 +29,16 @@ use super::framing::{prefix, trailers};
 use super::{HandlerFuture, ResponseFuture, Services, kv, reject};
 use crate::rpc::Rpc;
 
-/// What a request is answered with.
+/// The result of a fast-path call.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// One message with its prefix, and the status OK.
+    /// A successful response: one encoded message, including its gRPC frame header.
     Message(Bytes),
-    /// Anything else.
+    /// A full HTTP response, for errors, large responses and calls that fell back to the stubs.
     Http(Response<Body>),
 }
 
-/// Answers `Range`.
+/// Handles `Range` on the fast path.
 pub(crate) fn range(
     services: Arc<Services>,
     request: Box<
@@ -47,7 +49,7 @@ pub(crate) fn range(
     serve_unary(services, Rpc::Range, request, serve)
 }
 
-/// Answers `Put`.
+/// Handles `Put` on the fast path.
 pub(crate) fn put(
     services: Arc<Services>,
     request: Box<
@@ -57,7 +59,7 @@ pub(crate) fn put(
     serve_unary(services, Rpc::Put, request, kv::put)
 }
 
-/// Answers `Txn`.
+/// Handles `Txn` on the fast path.
 pub(crate) fn txn(
     services: Arc<Services>,
     request: Box<
@@ -67,7 +69,8 @@ pub(crate) fn txn(
     serve_unary(services, Rpc::Txn, request, kv::txn)
 }
 
-/// Answers a call of the KV service; one that is compressed or traced is left to the stubs.
+/// Serves a unary KV call by calling `serve` directly. Compressed, traced and malformed calls fall
+/// back to the stubs.
 async fn serve_unary<B, Q, A, F>(
     services: Arc<Services>,
     rpc: Rpc,
@@ -82,20 +85,20 @@ where
 {
     let (mut call, profile, admitted) = services.admit(Some(rpc), &mut request);
     let state = services.event_loop.state();
-    let handler: HandlerFuture = 'unusual: {
+    let handler: HandlerFuture = 'slow_path: {
         if let Err(error) = admitted {
-            break 'unusual reject(error);
+            break 'slow_path reject(error);
         }
         if call.is_traced()
             || metadata::find(request.headers(), compression::ACCEPT_ENCODING).is_some()
         {
-            break 'unusual services.route(request.map(Body::new));
+            break 'slow_path services.route(request.map(Body::new));
         }
         let message = match read_message(request.body_mut(), state.limits.receive_bytes_max()).await
         {
             Ok(message) => message,
             Err(consumed) => {
-                break 'unusual services.route(request.map(|rest| consumed.prepend_to(rest)));
+                break 'slow_path services.route(request.map(|rest| consumed.prepend_to(rest)));
             }
         };
         let caller = Caller::from_parts(
@@ -106,7 +109,8 @@ where
         drop(request);
         let mut serving = pin!(serve(caller, message));
         let served = poll_fn(|context| profile.scope(|| serving.as_mut().poll(context))).await;
-        // Answers that are large, or made while they are sent, are marked.
+        // Large and incrementally encoded responses carry a marker extension, and must go through
+        // `ResponseFuture` instead.
         if let Ok(reply) = &served
             && reply.extensions().is_empty()
             && let Ok(framed) = encode(reply.get_ref())
@@ -126,14 +130,14 @@ where
     Reply::Http(response)
 }
 
-/// What was read of a body that is no single plain message.
+/// The frames that were read from a request body before the call fell back to the stubs.
 struct ConsumedFrames {
     frames: Vec<Result<Frame<Bytes>, Status>>,
     has_ended: bool,
 }
 
 impl ConsumedFrames {
-    /// The body as if nothing had been read.
+    /// Reconstructs the original body by prepending the consumed frames to `rest`.
     fn prepend_to(
         self,
         rest: impl http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
@@ -147,12 +151,14 @@ impl ConsumedFrames {
     }
 }
 
-/// The message, if the body is exactly one, plain and not too long.
+/// Reads and decodes a body that consists of exactly one uncompressed message of at most
+/// `bytes_max` bytes. For any other body, returns the frames consumed so far.
 async fn read_message<Q: Fields>(
     body: &mut (impl http_body::Body<Data = Bytes, Error = Status> + Unpin),
     bytes_max: usize,
 ) -> Result<Q, ConsumedFrames> {
-    // A copy: a view would keep the connection's whole buffer for as long as the call waits.
+    // Copy the data, because a slice would pin the connection's whole read buffer for the duration
+    // of the call.
     let mut framed = Vec::new();
     let (has_ended, last_frame) = loop {
         match body.frame().await.map(|frame| frame.map(Frame::into_data)) {
@@ -194,7 +200,8 @@ fn respond<A: Message + Unpin + 'static>(reply: tonic::Response<A>) -> Response<
     response
 }
 
-/// A body of one message, by what comes next. It is encoded when it is read: a large one is read on another thread.
+/// A response body with one message; the variant is the next frame to send. The message is encoded
+/// only when the body is polled, so a large one can be encoded on another thread.
 enum UnaryBody<A> {
     Message(A),
     Trailers,
@@ -242,7 +249,7 @@ mod tests {
     use super::*;
     use crate::event_loop::tests::event_loop;
 
-    /// These bytes in frames of some length.
+    /// Returns a body that yields `bytes` in frames of `frame_bytes` bytes, followed by `last`.
     fn body(bytes: &[u8], frame_bytes: usize, last: Option<Result<Frame<Bytes>, Status>>) -> Body {
         let frames = bytes.chunks(frame_bytes).map(Bytes::copy_from_slice);
         let frames: Vec<_> = frames.map(Frame::data).map(Ok).chain(last).collect();
@@ -259,7 +266,7 @@ mod tests {
 
     async fn wire_format(response: Response<Body>) -> impl PartialEq + std::fmt::Debug {
         let (head, body) = response.into_parts();
-        let body = body.collect().await.expect("answers end with a status");
+        let body = body.collect().await.unwrap();
         (
             head.status,
             head.headers,
@@ -332,7 +339,7 @@ mod tests {
                 assert_eq!(
                     wire_format(direct).await,
                     wire_format(via_stubs).await,
-                    "{bytes:?} by {frame_bytes}"
+                    "{bytes:?} in frames of {frame_bytes} bytes"
                 );
             }
         }

@@ -1,8 +1,10 @@
-//! The Watch service: one stream of the event loop's hub for each call.
+//! The Watch service. Each call is one stream in the event loop's watch hub, with backpressure in
+//! both directions.
 //!
-//! Responses are pulled from the hub only while the connection takes them, and requests are read only while the hub
-//! has room for their answers. So a client that does not read costs nothing but its watches. While auth is on, each
-//! creation is checked before the hub sees it, and those behind it wait.
+//! Responses are pulled from the hub only as fast as the connection accepts them, and requests are
+//! read only while the hub has capacity for their responses. A client that stops reading therefore
+//! costs only the memory of its watches. With auth enabled, each create request is authorized
+//! before it reaches the hub, and later requests wait behind it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -24,7 +26,7 @@ use super::leader_watch::{ResponseStream, until_leaderless};
 use crate::event_loop::EventLoop;
 use crate::spans::{OperationSpan, TraceContext};
 
-/// The service.
+/// The `etcdserverpb.Watch` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Watch {
     pub(in crate::services) event_loop: EventLoop,
@@ -60,21 +62,23 @@ impl watch_server::Watch for Watch {
     }
 }
 
-/// The watches of one call.
+/// The state of one Watch call, which can carry many watches. Implements the call's response
+/// stream.
 struct WatchSession {
     id: StreamId,
-    /// None once the client has said everything; the server goes on until it leaves.
+    /// The client's requests, or `None` once the client has half-closed the stream. Responses
+    /// continue until the client disconnects.
     requests: Option<Streaming<pb::WatchRequest>>,
     caller: Caller,
-    /// A creation of which is not known yet whether it is allowed.
+    /// The create request that is being authorized, if any.
     pending_auth: Option<AuthFuture>,
     spans: WatchSpans,
 }
 
-/// The spans of the watches of one call, if it is traced: each lasts as long as its watch.
+/// The trace spans of one Watch call. Each watch has a span that lasts until the watch is canceled.
 struct WatchSpans {
     trace: TraceContext,
-    /// Of creations that were not answered yet; they are in turn.
+    /// The spans of create requests that have no response yet, in request order.
     pending: VecDeque<OperationSpan>,
     active: BTreeMap<i64, OperationSpan>,
 }
@@ -99,7 +103,8 @@ impl WatchSpans {
 type AuthFuture =
     Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<(), RequestError>)> + Send>>;
 
-/// Whether a watch may be made. etcd shows four errors only.
+/// Authorizes a create request, and returns the request with the result. As in etcd, all but three
+/// auth errors are reported as `PermissionDenied`.
 async fn authorize_create(
     caller: Caller,
     create: pb::WatchCreateRequest,
@@ -118,7 +123,8 @@ async fn authorize_create(
 }
 
 impl WatchSession {
-    /// Hands over requests until there are none or the hub must be pulled first.
+    /// Passes client requests to the hub until none is ready, an authorization is pending, or the
+    /// hub's responses must be drained first.
     fn poll_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         loop {
             if let Some(pending_auth) = &mut self.pending_auth {
@@ -156,7 +162,8 @@ impl WatchSession {
 }
 
 impl WatchSession {
-    /// The next response, or a note to wake the stream when there may be one.
+    /// Returns the next response from the hub. If there is none, registers the waker and returns
+    /// `None`.
     fn next_response(&self, context: &Context<'_>) -> Option<pb::WatchResponse> {
         let event_loop = self.caller.event_loop();
         let start = Instant::now();
@@ -182,7 +189,8 @@ impl WatchSession {
         let event_loop = self.caller.event_loop();
         let is_enabled = event_loop.state().guard.rules.is_enabled();
         match request.request_union {
-            // A revision that never was is refused first, before any check of rights.
+            // A negative start revision skips authorization, because the hub's error for it takes
+            // precedence over permission errors.
             Some(RequestUnion::CreateRequest(create))
                 if is_enabled && create.start_revision >= 0 =>
             {

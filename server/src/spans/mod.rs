@@ -1,12 +1,13 @@
-//! Traces of gRPC calls, sent to a collector of OpenTelemetry.
+//! Distributed tracing of gRPC calls, exported to an OpenTelemetry collector.
 //!
-//! Owns which calls are traced, the name and facts of their spans, and the way to the collector. Off, which is the
-//! default, a call costs one look at an option. A call is never held up: what the collector does not take in time is
-//! dropped there. In simulated time there is no collector, and no value of these types.
+//! This module decides which calls are sampled and sets the names and attributes of their spans.
+//! With tracing disabled, which is the default, the cost per call is one `Option` check. Tracing
+//! never blocks a call: spans are dropped if the collector falls behind. Under madsim, the types
+//! are stubs and nothing is traced.
 //!
 //! ```text
-//! call ─► begin: the caller's context, sampling ─► end: code ─► queue ─► thread of the SDK ─► OTLP over gRPC
-//!           └─► in the service: put, range, watch …, begin ─► end ─┘
+//! call span: parent context, sampling ─► status code ─► queue ─► SDK thread ─► OTLP/gRPC
+//!   └─► child spans: put, range, watch, … ───────────────┘
 //! ```
 
 #[cfg(not(madsim))]
@@ -27,61 +28,61 @@ mod simulated {
     use http::HeaderMap;
     use quorate_proto::etcdserverpb as pb;
 
-    /// There is none.
+    /// An uninhabited stub for the tracer, because tracing is disabled under madsim.
     #[derive(Debug)]
     pub enum CallTracer {}
 
     impl CallTracer {
-        /// Cannot be called.
+        /// Unreachable, because the type is uninhabited.
         pub fn begin(&self, _: &str, _: &HeaderMap) -> Option<Box<CallSpan>> {
             match *self {}
         }
     }
 
-    /// There is none.
+    /// An uninhabited stub for a call's span, because tracing is disabled under madsim.
     #[derive(Debug)]
     pub enum CallSpan {}
 
     impl CallSpan {
-        /// Cannot be called.
+        /// Unreachable, because the type is uninhabited.
         pub fn end(self: Box<Self>, _: i32) {
             match *self {}
         }
 
-        /// Cannot be called.
+        /// Unreachable, because the type is uninhabited.
         pub fn inside(&self) -> TraceContext {
             match *self {}
         }
     }
 
-    /// Nowhere.
+    /// An empty stub for a call's trace context, because tracing is disabled under madsim.
     #[derive(Clone, Copy, Debug)]
     pub struct TraceContext;
 
     impl TraceContext {
-        /// Nowhere.
+        /// Returns the empty trace context.
         pub fn of<T>(_: &tonic::Request<T>) -> Self {
             Self
         }
 
-        /// Begins nothing.
+        /// Returns `None`, because tracing is disabled under madsim.
         pub fn begin<T>(&self, _: &T) -> Option<OperationSpan> {
             None
         }
     }
 
-    /// There is none.
+    /// An uninhabited stub for an operation's span, because tracing is disabled under madsim.
     #[derive(Debug)]
     pub enum OperationSpan {}
 
     impl OperationSpan {
-        /// Cannot be called.
+        /// Unreachable, because the type is uninhabited.
         pub fn granted(&mut self, _: i64) {
             match *self {}
         }
     }
 
-    /// A range that is answered in pieces.
+    /// Marks a range request as belonging to a `RangeStream` call.
     #[derive(Debug)]
     pub struct StreamedRange<'a>(pub &'a pb::RangeRequest);
 }

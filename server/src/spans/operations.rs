@@ -1,4 +1,5 @@
-//! What a traced call does with data: a span inside of the call's, with etcd's names and facts.
+//! Child spans for the KV, lease and watch operations within a traced call, with etcd's span names
+//! and attributes.
 
 use opentelemetry::trace::{Span as _, Tracer as _};
 use opentelemetry::{Context, KeyValue};
@@ -7,7 +8,7 @@ use quorate_core::request::is_read_only;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
-/// The place of a call in its trace, which its request carries through the service.
+/// The trace context of a call, carried in a request extension. Empty if the call is not traced.
 #[derive(Clone, Debug, Default)]
 pub struct TraceContext(Option<Box<(SdkTracer, Context)>>);
 
@@ -16,12 +17,13 @@ impl TraceContext {
         Self(Some(Box::new((tracer, context))))
     }
 
-    /// That of a request; nowhere, if it is not traced.
+    /// Returns the request's trace context, which is empty if the call is not traced.
     pub fn of<T>(request: &tonic::Request<T>) -> Self {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
-    /// Begins a span. It ends when it is dropped.
+    /// Starts a child span for `request`, or returns `None` if the call is not traced. The span
+    /// ends when it is dropped.
     pub fn begin(&self, request: &impl TracedRequest) -> Option<OperationSpan> {
         let (tracer, context) = &**self.0.as_ref()?;
         let (name, attributes) = request.describe();
@@ -30,24 +32,24 @@ impl TraceContext {
     }
 }
 
-/// Ends when it is dropped.
+/// The span of one operation within a call. The span ends when it is dropped.
 #[derive(Debug)]
 pub struct OperationSpan(Span);
 
 impl OperationSpan {
-    /// The id that a lease got.
+    /// Records the ID of a newly granted lease as a span attribute.
     pub fn granted(&mut self, id: i64) {
         self.0.set_attribute(KeyValue::new("id", id));
     }
 }
 
-/// A request that has a span of its own.
+/// A request type that gets its own child span.
 pub trait TracedRequest {
-    /// The name of its span, and what it says of the request.
+    /// Returns the span's name and attributes.
     fn describe(&self) -> (&'static str, Vec<KeyValue>);
 }
 
-/// A range that is answered in pieces.
+/// Marks a range request as belonging to a `RangeStream` call, which has its own span name.
 #[derive(Debug)]
 pub struct StreamedRange<'a>(pub &'a pb::RangeRequest);
 
@@ -148,7 +150,7 @@ impl TracedRequest for pb::CompactionRequest {
 }
 
 impl TracedRequest for pb::LeaseGrantRequest {
-    /// The id follows when it is known.
+    /// The lease ID is added later, by [`OperationSpan::granted`].
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         ("lease_grant", vec![KeyValue::new("ttl", self.ttl)])
     }
@@ -180,7 +182,7 @@ impl TracedRequest for pb::WatchCreateRequest {
     }
 }
 
-/// Keys are bytes, facts are text.
+/// Converts a key to a string attribute, replacing invalid UTF-8.
 fn text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }

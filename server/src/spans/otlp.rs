@@ -1,4 +1,5 @@
-//! Spans as etcd's library for gRPC makes them, by the SDK of OpenTelemetry.
+//! Creates a span for each sampled gRPC call and exports it over OTLP with the OpenTelemetry SDK.
+//! The spans match those of etcd's gRPC instrumentation.
 
 use std::time::Duration;
 
@@ -19,29 +20,31 @@ use tonic::Code;
 use super::TraceContext;
 use crate::config::Tracing;
 
-/// What a member waits at its end for the last spans to leave.
+/// The maximum time that shutdown waits for the remaining spans to be exported.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The header with the caller's context.
+/// The W3C Trace Context header that carries the caller's span context.
 const TRACEPARENT_HEADER: &str = "traceparent";
 
-/// The way to the collector.
+/// Samples gRPC calls and exports their spans to an OpenTelemetry collector.
 #[derive(Debug)]
 pub struct CallTracer {
     tracer: SdkTracer,
     provider: SdkTracerProvider,
     propagator: TraceContextPropagator,
-    /// Whether a call is traced only if its caller says so.
+    /// Whether the sampling rate is zero, so that a call is traced only if its caller sends a
+    /// sampled parent span.
     requires_parent: bool,
-    /// Ends the thread of the connection when it goes.
+    /// Dropping this sender stops the thread that drives the connection to the collector.
     _connection: oneshot::Sender<()>,
 }
 
 impl CallTracer {
-    /// Opens the way; it connects when there is something to send.
+    /// Creates the tracer and its exporter. The connection to the collector is opened on the first
+    /// export.
     ///
     /// # Errors
-    /// When the address is none, or the system gives no thread.
+    /// Fails if the collector address is invalid or the exporter's thread cannot be started.
     pub fn open(config: &Tracing) -> Result<Self, String> {
         let failed = |error: &dyn std::fmt::Display| format!("distributed tracing: {error}");
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -60,7 +63,7 @@ impl CallTracer {
         std::thread::Builder::new()
             .name("traces".to_owned())
             .spawn(move || {
-                // The connection lives on this runtime until it is not needed any more.
+                // Drive the exporter's connection on this runtime until the tracer is dropped.
                 let _ = runtime.block_on(closed);
             })
             .map_err(|error| failed(&error))?;
@@ -83,7 +86,7 @@ impl CallTracer {
         })
     }
 
-    /// The span of a call that begins, if it is to be traced.
+    /// Starts the span of a gRPC call, or returns `None` if the call is not sampled.
     pub fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Box<CallSpan>> {
         if self.requires_parent && !headers.contains_key(TRACEPARENT_HEADER) {
             return None;
@@ -108,7 +111,7 @@ impl CallTracer {
         })
     }
 
-    /// Sends what waits, for a moment.
+    /// Flushes buffered spans, waiting at most two seconds, and shuts down the exporter.
     pub fn close(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(FLUSH_TIMEOUT) {
             tracing::warn!(
@@ -126,7 +129,7 @@ fn sampler(config: &Tracing) -> Sampler {
     }
 }
 
-/// The metadata of a call.
+/// Adapts gRPC metadata for OpenTelemetry's context propagator.
 struct Headers<'a>(&'a HeaderMap);
 
 impl Extractor for Headers<'_> {
@@ -139,7 +142,8 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// A call that is traced. One that is left without an answer was cancelled.
+/// The span of a traced gRPC call. If it is dropped without a call to `end`, the call is recorded
+/// as canceled.
 #[derive(Debug)]
 pub struct CallSpan {
     tracer: SdkTracer,
@@ -148,12 +152,12 @@ pub struct CallSpan {
 }
 
 impl CallSpan {
-    /// The call was answered.
+    /// Ends the span with the call's gRPC status code.
     pub fn end(mut self: Box<Self>, code: i32) {
         self.code = Code::from(code);
     }
 
-    /// Where the spans of what it does belong.
+    /// Returns the trace context for the call's child spans.
     pub fn inside(&self) -> TraceContext {
         let context = Context::new().with_remote_span_context(self.span.span_context().clone());
         TraceContext::new(self.tracer.clone(), context)
@@ -172,7 +176,7 @@ impl Drop for CallSpan {
     }
 }
 
-/// What a caller asks wrongly is no error of the server.
+/// Returns whether `code` indicates a server failure. Client errors do not mark a span as failed.
 fn is_server_error(code: Code) -> bool {
     matches!(
         code,

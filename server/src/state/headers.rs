@@ -1,4 +1,5 @@
-//! The headers of responses. Clients that do not know those of etcd 3.8 are not told the leader.
+//! Builds response headers. The leader ID, which etcd 3.8 added, is sent only to clients that
+//! support it.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -8,11 +9,12 @@ use quorate_proto::etcdserverpb as pb;
 use super::ServerState;
 
 thread_local! {
-    /// Whether the client that is being answered on this thread knows the headers of etcd 3.8.
+    /// Whether the client that this thread is serving supports etcd 3.8 response headers.
     static IS_V38_CLIENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does what answers a client, which knows the headers of etcd 3.8 or not.
+/// Calls `respond` with a thread-local flag that says whether the client supports etcd 3.8 response
+/// headers.
 pub(crate) fn with_client_version<T>(is_v38: bool, respond: impl FnOnce() -> T) -> T {
     let before = IS_V38_CLIENT.replace(is_v38);
     let result = respond();
@@ -20,13 +22,14 @@ pub(crate) fn with_client_version<T>(is_v38: bool, respond: impl FnOnce() -> T) 
     result
 }
 
-/// Whether the client that is being answered now knows the headers of etcd 3.8.
+/// Returns whether the client that this thread is serving supports etcd 3.8 response headers.
 pub(crate) fn is_v38_client() -> bool {
     IS_V38_CLIENT.get()
 }
 
 impl ServerState {
-    /// The header of a response; revision 0 means the live one, as etcd fills it.
+    /// Returns a response header. As in etcd, a `revision` of 0 is replaced by the store's current
+    /// revision.
     pub fn header(&self, revision: i64) -> pb::ResponseHeader {
         let revision = if revision == 0 {
             self.view.revision().0
@@ -54,7 +57,7 @@ impl ServerState {
         }
     }
 
-    /// Completes the header of an answer that holds at most a revision.
+    /// Fills in all fields of `header`, keeping its revision if one is set.
     pub fn fill(&self, header: &mut Option<pb::ResponseHeader>) {
         *header = Some(self.header(header.as_ref().map_or(0, |header| header.revision)));
     }

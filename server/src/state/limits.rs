@@ -1,33 +1,39 @@
-//! The bounds of one server.
+//! The server's limits and timeouts.
 
 use std::time::Duration;
 
-/// The bounds that one place decides and every service obeys.
+/// The limits and timeouts that all services share.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// `--max-request-bytes`: the largest encoded log entry a client can make.
+    /// `--max-request-bytes`: the maximum size of the Raft entry that a client request encodes to.
     pub request_bytes_max: usize,
-    /// `--max-txn-ops`: the longest of a transaction's lists.
+    /// `--max-txn-ops`: the maximum length of each of a transaction's compare, success and failure
+    /// lists.
     pub txn_operations_max: usize,
     /// `--max-concurrent-streams` of one HTTP/2 connection.
     pub concurrent_streams_max: u32,
-    /// Requests of one event loop that wait for the node; more are answered "too many requests".
+    /// The maximum number of requests that one event loop may have waiting for the node. Further
+    /// requests fail with "too many requests".
     pub open_requests_max: usize,
-    /// The same in bytes of proposals, so that large ones cannot fill the memory.
+    /// The maximum total size of the proposals that one event loop may have waiting for the node.
     pub open_bytes_max: usize,
-    /// Ranges of more keys than this are read beside the IO thread, so that its other connections go on.
+    /// Ranges with more keys than this are read on another thread, so that they do not block the IO
+    /// thread.
     pub inline_range_keys_max: i64,
-    /// The effective quota, as `Status` shows it.
+    /// The effective storage quota, as reported by the `Status` RPC.
     pub quota_bytes: i64,
-    /// How long the member may know no leader before `hasleader` streams end.
+    /// How long the member may be without a leader before it closes streams that require one
+    /// (`hasleader` metadata).
     pub leader_loss: Duration,
-    /// How long a request may wait for the node; its answer then is a timeout.
+    /// How long a request may wait for the node before it fails with a timeout.
     pub request_timeout: Duration,
-    /// `--grpc-keepalive-interval`: pings to an idle client; none is never.
+    /// `--grpc-keepalive-interval`: how long a client may be idle before it is pinged. `None`
+    /// disables pings.
     pub keepalive_interval: Option<Duration>,
-    /// `--grpc-keepalive-timeout`: how long a client may take to answer one; none is forever.
+    /// `--grpc-keepalive-timeout`: how long a client may take to acknowledge a ping. `None` means
+    /// no limit.
     pub keepalive_timeout: Option<Duration>,
-    /// Between two progress notifications of a watch that asked for them.
+    /// The interval between progress notifications, for watches that request them.
     pub watch_progress_interval: Duration,
     /// `--warning-apply-duration`: a request that takes longer to be applied is logged and counted.
     pub slow_apply: Duration,
@@ -36,14 +42,15 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// etcd takes messages of this much more than `--max-request-bytes`, for what is not the entry.
+    /// The allowance for gRPC overhead that etcd adds to `--max-request-bytes`.
     const RECEIVE_OVERHEAD: usize = 512 * 1024;
 
-    /// Streams of one connection where the flag sets no limit, as by default. Clients are told, and wait. etcd takes any
-    /// number, so that one connection can fill its memory with calls that are begun and never sent.
+    /// The stream limit per connection if `--max-concurrent-streams` is unlimited, which is the
+    /// default. It is advertised to clients, which queue further RPCs. etcd has no such limit, so
+    /// one connection can exhaust its memory with streams that never send a request.
     const STREAMS_MAX: u32 = 16_384;
 
-    /// The streams that one HTTP/2 connection may have open.
+    /// Returns the maximum number of open streams per HTTP/2 connection.
     pub fn streams_max(&self) -> u32 {
         match self.concurrent_streams_max {
             u32::MAX => Self::STREAMS_MAX,
@@ -51,7 +58,8 @@ impl Limits {
         }
     }
 
-    /// How long a client may take nothing of what waits for it; none is forever.
+    /// Returns how long a client may accept none of its pending data before it is disconnected.
+    /// `None` means no limit.
     pub(crate) fn write_timeout(&self) -> Option<Duration> {
         let (interval, timeout) = self.keepalive_interval.zip(self.keepalive_timeout)?;
         Some(interval + timeout)

@@ -1,7 +1,8 @@
-//! What every thread of the server may look at: this member's id, its last known status, its store.
+//! The state that all threads of a member share: its identity, its latest status and read access to
+//! its store.
 //!
-//! The consensus thread publishes here after each batch, before it releases the batch's answers, so that an answer
-//! never shows a term or a leader older than itself. All other threads only read.
+//! The consensus thread publishes the status after each batch and before the batch's replies, so a
+//! response never carries an outdated term or leader. Other threads only read the status.
 
 mod headers;
 mod limits;
@@ -29,34 +30,37 @@ use crate::http::HttpEndpoints;
 use crate::metrics::Metrics;
 use crate::spans::CallTracer;
 
-/// The read-only side of one running member.
+/// The shared, read-mostly state of a running member.
 #[derive(Debug)]
 pub struct ServerState {
-    /// This member.
+    /// This member's ID.
     pub member: MemberId,
-    /// Its cluster.
+    /// The ID of the cluster.
     pub cluster: ClusterId,
-    /// The bounds of this server.
+    /// The limits and timeouts of this server.
     pub limits: Limits,
-    /// Reads the store.
+    /// Read access to the MVCC store.
     pub view: View,
-    /// Tells callers by their tokens.
+    /// Authenticates callers by their tokens.
     pub guard: Authenticator,
-    /// The numbers that this server tells about itself.
+    /// The server's Prometheus metrics.
     pub metrics: Arc<Metrics>,
-    /// The plain HTTP pages.
+    /// The non-gRPC HTTP endpoints.
     pub pages: HttpEndpoints,
-    /// Where the checkpoint image lies.
+    /// The path of the checkpoint file.
     pub database: PathBuf,
-    /// Which backup has its image made: one at a time, since rows are pinned for it.
+    /// Allows only one backup at a time to generate its snapshot, because doing so pins rows in the
+    /// store.
     pub(crate) backup_permit: Arc<Semaphore>,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
-    /// Whether others have said that this member has been removed; they may know it before its own log does.
+    /// Whether a peer has reported that this member was removed, which can happen before the local
+    /// Raft log shows it.
     pub(crate) is_removed: watch::Sender<bool>,
-    /// Where traces of calls go, if they are asked for.
+    /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
-    /// The leader alone: the status changes with every write, and wakes who waits for any part of it.
+    /// A separate channel for leader changes, because the status channel wakes its receivers on
+    /// every write.
     leader_sender: watch::Sender<Option<MemberId>>,
     // Copies of the status fields that each response needs, so that it takes no lock.
     term: AtomicU64,
@@ -64,24 +68,24 @@ pub struct ServerState {
     learner: AtomicBool,
     size_bytes: AtomicU64,
     checkpoint: Mutex<CheckpointInfo>,
-    /// One entry for each event loop, written by it.
+    /// The watch gauges of each event loop.
     watches: Mutex<Vec<Arc<WatchGauges>>>,
 }
 
-/// What is known of a checkpoint image; all zero before the first one.
+/// The size and hash of a checkpoint. All fields are zero until the first checkpoint is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointInfo {
-    /// Its length.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// CRC-32C over its buckets, keys and values.
+    /// The CRC-32C of the checkpoint's buckets, keys and values.
     pub hash: u32,
 }
 
 impl ServerState {
-    /// The state of a member that is about to start.
+    /// Creates the state of a member that is about to start.
     #[expect(
         clippy::too_many_arguments,
-        reason = "each is a part of the server, and told apart by its type"
+        reason = "the arguments all have distinct types"
     )]
     pub fn new(
         metadata: Metadata,
@@ -119,12 +123,12 @@ impl ServerState {
         state
     }
 
-    /// The same, with calls traced.
+    /// Sets the exporter of RPC trace spans.
     pub fn with_spans(self, spans: Option<CallTracer>) -> Self {
         Self { spans, ..self }
     }
 
-    /// Makes a new status visible; for the consensus thread.
+    /// Publishes a new status. Only the consensus worker calls this.
     pub fn publish(&self, status: Status) {
         if self.leader() != status.leader {
             self.leader_sender.send_replace(status.leader);
@@ -138,12 +142,12 @@ impl ServerState {
         Arc::clone(&self.status.borrow())
     }
 
-    /// The status and its changes, for tasks that wait for one.
+    /// Subscribes to status changes.
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.status.subscribe()
     }
 
-    /// The leader and its changes, for tasks that wait for one.
+    /// Subscribes to leader changes.
     pub(crate) fn watch_leader(&self) -> watch::Receiver<Option<MemberId>> {
         self.leader_sender.subscribe()
     }
@@ -156,17 +160,17 @@ impl ServerState {
         }
     }
 
-    /// Whether this member is a learner, which serves next to nothing.
+    /// Returns whether this member is a learner, which rejects most RPCs.
     pub fn is_learner(&self) -> bool {
         self.learner.load(Ordering::Acquire)
     }
 
-    /// What counts against the quota.
+    /// Returns the database size that counts toward the quota.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Ordering::Acquire)
     }
 
-    /// The newest checkpoint image of this process.
+    /// Returns the size and hash of the latest checkpoint that this process has recorded.
     pub fn checkpoint(&self) -> CheckpointInfo {
         *self
             .checkpoint
@@ -174,7 +178,7 @@ impl ServerState {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes a new checkpoint image.
+    /// Records the size and hash of a new checkpoint.
     pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointInfo) {
         *self
             .checkpoint
@@ -182,7 +186,7 @@ impl ServerState {
             .unwrap_or_else(PoisonError::into_inner) = checkpoint;
     }
 
-    /// Where an event loop that starts shall note its watches.
+    /// Creates and registers the watch gauges for a new event loop.
     pub(crate) fn register_watch_gauges(&self) -> Arc<WatchGauges> {
         let gauges = Arc::new(WatchGauges::default());
         self.watches
@@ -192,7 +196,7 @@ impl ServerState {
         gauges
     }
 
-    /// The watches of all event loops.
+    /// Returns the watch gauges, aggregated over all event loops.
     pub fn watch_counts(&self) -> WatchCounts {
         let mut counts = WatchCounts::default();
         for gauges in &*self.watches.lock().unwrap_or_else(PoisonError::into_inner) {

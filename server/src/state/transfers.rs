@@ -85,7 +85,7 @@ impl<T> Transfers<T> {
     }
 }
 
-/// Returns whether the slot is free now.
+/// Evicts the transfer in `slot` if its client has stalled. Returns whether the slot is free.
 fn evict_if_stalled<T>(slot: &Weak<Slot<T>>) -> bool {
     slot.upgrade().is_none_or(|slot| {
         slot.try_lock().is_ok_and(|mut transfer| {

@@ -1,8 +1,8 @@
-//! How many watches there are, for metrics.
+//! Watch gauges for metrics.
 
 use std::sync::atomic::AtomicU64;
 
-/// The watches of one event loop, for metrics.
+/// One event loop's contribution to the [`WatchCounts`].
 #[derive(Debug, Default)]
 pub(crate) struct WatchGauges {
     pub(crate) streams: AtomicU64,
@@ -12,17 +12,17 @@ pub(crate) struct WatchGauges {
     pub(crate) pending: AtomicU64,
 }
 
-/// The watches of all event loops.
+/// The watch gauges, aggregated over all event loops.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchCounts {
-    /// Open streams.
+    /// The number of open watch streams.
     pub streams: u64,
-    /// Watches on them.
+    /// The number of watches on all streams.
     pub watchers: u64,
-    /// Those that are behind.
+    /// The number of watches that have not caught up with the store.
     pub behind: u64,
-    /// By how many revisions the last of them is.
+    /// The number of revisions by which the slowest watch trails the store.
     pub lag: u64,
-    /// Events that wait for their streams to be pulled.
+    /// The number of events that are waiting for their streams to be polled.
     pub pending: u64,
 }

@@ -1,6 +1,7 @@
-//! How long threads wait for a processor although they have something to do.
+//! Measures run-queue delay: how long runnable threads wait for a CPU.
 //!
-//! Linux counts that for each thread. A file of `/proc` that was opened by a thread goes on telling of it to others.
+//! Linux reports it in `/proc/thread-self/schedstat`. Once a thread has opened that file, other
+//! threads can read its statistics through the same descriptor.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use super::SAMPLES_PER_MINUTE;
 
-/// The threads that all clients wait for.
+/// Tracks the run-queue delay of the latency-critical threads.
 #[derive(Debug, Default)]
 pub struct CpuWaits(Mutex<Vec<WatchedThread>>);
 
@@ -19,24 +20,25 @@ struct WatchedThread {
     name: &'static str,
     schedstat: File,
     last: Usage,
-    /// What was added in each second of the last minute.
+    /// The increase of the counters in each second of the last minute.
     samples: VecDeque<Usage>,
 }
 
-/// What the kernel has counted.
+/// A thread's scheduler statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// How long the thread ran.
+    /// The time that the thread spent running.
     pub ran: Duration,
-    /// How long it was ready and did not run.
+    /// The time that the thread was runnable but waiting for a CPU.
     pub waited: Duration,
 }
 
-/// Less than this in a minute is of no matter.
+/// A total wait below this in one minute is treated as zero.
 const WAITED_MIN: Duration = Duration::from_millis(250);
 
 impl Usage {
-    /// The share of its time with work that it waited; 0 where that is of no matter.
+    /// Returns the fraction of its runnable time that the thread spent waiting, or 0 if the wait is
+    /// negligible.
     pub fn wait_ratio(self) -> f64 {
         if self.waited < WAITED_MIN {
             return 0.0;
@@ -44,7 +46,7 @@ impl Usage {
         self.waited.as_secs_f64() / (self.ran + self.waited).as_secs_f64()
     }
 
-    /// The first two numbers, in nanoseconds.
+    /// Parses a `schedstat` line, which starts with the run time and the wait time in nanoseconds.
     fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split_ascii_whitespace();
         let mut next = || numbers.next()?.parse().ok().map(Duration::from_nanos);
@@ -70,7 +72,8 @@ impl Usage {
 }
 
 impl CpuWaits {
-    /// Counts the calling thread from now on, where the kernel does.
+    /// Starts tracking the calling thread under `name`. Does nothing if the kernel provides no
+    /// statistics.
     pub fn watch(&self, name: &'static str) {
         if cfg!(madsim) {
             return;
@@ -87,7 +90,7 @@ impl CpuWaits {
         });
     }
 
-    /// The last minute of each thread.
+    /// Returns each thread's statistics over the last minute.
     pub fn last_minute(&self) -> Vec<(&'static str, Usage)> {
         let threads = self.threads();
         let sum = |thread: &WatchedThread| {
@@ -103,7 +106,7 @@ impl CpuWaits {
             .collect()
     }
 
-    /// All that the threads have waited.
+    /// Returns each thread's statistics since it started.
     pub fn totals(&self) -> Vec<(&'static str, Usage)> {
         let threads = self.threads();
         threads
@@ -112,11 +115,11 @@ impl CpuWaits {
             .collect()
     }
 
-    /// Another second is over.
+    /// Adds a sample to each thread's one-minute window. The watchdog calls this once per second.
     #[cfg_attr(madsim, expect(dead_code, reason = "there is no watchdog"))]
     pub(super) fn sample(&self) {
         for thread in self.threads().iter_mut() {
-            // A thread that has ended is not told of any more.
+            // The read fails once the thread has exited.
             let now = read(&thread.schedstat).unwrap_or(thread.last);
             if thread.samples.len() == SAMPLES_PER_MINUTE {
                 thread.samples.pop_front();
@@ -143,9 +146,9 @@ mod tests {
 
     #[test]
     fn wait_ratio_is_computed_from_schedstat() {
-        let share = |text| Usage::parse(text).expect("they are numbers").wait_ratio();
+        let share = |text| Usage::parse(text).unwrap().wait_ratio();
         assert_eq!(share("500000000 500000000 3\n"), 0.5);
-        assert_eq!(share("0 200000000 3\n"), 0.0, "that is little in a minute");
+        assert_eq!(share("0 200000000 3\n"), 0.0, "a short wait is negligible");
         for wrong in ["", "1", "1 x 3"] {
             assert_eq!(Usage::parse(wrong), None, "{wrong:?}");
         }
@@ -160,19 +163,19 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 waits.watch("napper");
-                awake.send(()).expect("it is waited for");
+                awake.send(()).unwrap();
                 for () in wake_receiver {
-                    awake.send(()).expect("it is waited for");
+                    awake.send(()).unwrap();
                 }
             });
-            seen.recv().expect("it runs");
+            seen.recv().unwrap();
             for _ in 0..5 {
-                wake_sender.send(()).expect("it runs");
-                seen.recv().expect("it runs");
+                wake_sender.send(()).unwrap();
+                seen.recv().unwrap();
             }
             waits.sample();
             let [("napper", usage)] = waits.last_minute()[..] else {
-                panic!("one thread was counted");
+                panic!("exactly one thread is tracked");
             };
             assert!(usage.ran > Duration::ZERO, "{usage:?}");
             drop(wake_sender);

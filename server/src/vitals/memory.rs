@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Written by the memory monitor. All zero while no limit is known.
+/// The memory monitor's latest sample. All fields are zero while no limit is known.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     used_bytes: AtomicU64,

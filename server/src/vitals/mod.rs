@@ -1,14 +1,14 @@
-//! What holds a member up: the phases of its start, its disk, its processor, and certificates that end soon.
+//! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage and
+//! certificate expiry.
 //!
 //! ```text
-//!   main thread ──► Start: phase, since when           log thread ──► Syncs: since when, the longest
-//!   disk        ──► Activity: that it gets on          kernel     ──► Waits: for a processor, thread by thread
-//!                                     └───────────┬───────────┘
-//!                        every second: Watchdog ──► a log line that says what to do
-//!                        at a scrape:  metrics  ──► the same as numbers
+//! main thread ─► startup phase ──────┐
+//! disk ────────► progress counter ───┤    ┌► watchdog (every second): logs problem and remedy
+//! WAL thread ──► fsync latency ──────┼────┤
+//! kernel ──────► run-queue delay ────┘    └► metrics (at each scrape)
 //! ```
 //!
-//! Only the memory sample changes what the member does: the write path reads it.
+//! Only the memory sample affects the member's behavior: the write path reads it.
 
 pub(crate) mod cpu;
 mod memory;
@@ -26,35 +26,35 @@ pub use self::syncs::SyncLatency;
 pub(crate) use self::watchdog::Watchdog;
 pub use crate::compat::vitals::*;
 
-/// Looks that make the last minute.
+/// The length of the one-minute sliding windows, which get one sample per second.
 const SAMPLES_PER_MINUTE: usize = 60;
 
-/// The signs of life of one member.
+/// The health indicators of one member.
 #[derive(Debug, Default)]
 pub struct Vitals {
-    /// Its start.
+    /// The progress of startup.
     pub start: StartupProgress,
-    /// The syncs of its log.
+    /// The latency of WAL syncs.
     pub syncs: SyncLatency,
-    /// Its threads that all clients wait for.
+    /// The CPU scheduling delay of the latency-critical threads.
     pub waits: CpuWaits,
     pub(crate) memory: memory::Memory,
     certificates: Mutex<Vec<Certificate>>,
 }
 
-/// A certificate that the member shows.
+/// The validity period of a certificate that the member presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The port that shows it: `client` or `peer`.
+    /// The side that presents the certificate: `client` or `peer`.
     pub side: &'static str,
-    /// From when it is valid, in seconds since 1970.
+    /// The start of the validity period, in Unix seconds.
     pub begins: i64,
-    /// Until when.
+    /// The end of the validity period, in Unix seconds.
     pub ends: i64,
 }
 
 impl Vitals {
-    /// The certificates as they were when they were last looked at.
+    /// Returns the certificates as of the watchdog's last check.
     pub fn certificates(&self) -> Vec<Certificate> {
         let known = self.certificates.lock();
         known.unwrap_or_else(PoisonError::into_inner).clone()

@@ -1,4 +1,4 @@
-//! The start of a member: in which phase it is, how long each took, and whether it gets on.
+//! Tracks startup progress: the current phase, the duration of each phase, and stalls.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,26 +6,28 @@ use std::time::Duration;
 
 use crate::clock::stopwatch;
 
-/// A member that reads its data and has read nothing new for so long does not live any more.
+/// A member whose recovery makes no disk progress for this long is considered dead.
 pub const STARTUP_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A part of the start, in order.
+/// A phase of startup. The variants are in chronological order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Taking the data directory, which another process may hold.
+    /// Locking the data directory, which another process may hold.
     Directory,
-    /// Reading the log.
+    /// Reading the WAL.
     Log,
-    /// Reading the image of the data.
+    /// Loading the checkpoint.
     Checkpoint,
-    /// Asking other members: to join them, to found a cluster with them, or to compare data.
+    /// Contacting other members, to join or bootstrap a cluster or for the initial corruption
+    /// check.
     Others,
-    /// Applying the end of the log, and waiting until the cluster has a leader that knows this member.
+    /// Applying the rest of the WAL, and waiting until the cluster has a leader that knows this
+    /// member.
     Cluster,
 }
 
 impl Phase {
-    /// Its name in metrics.
+    /// Returns the phase's label in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Directory => "directory",
@@ -36,7 +38,7 @@ impl Phase {
         }
     }
 
-    /// What the member does, for people.
+    /// Returns a human-readable description of the phase.
     pub fn description(self) -> &'static str {
         match self {
             Self::Directory => "opening the data directory",
@@ -47,18 +49,19 @@ impl Phase {
         }
     }
 
-    /// Whether it ends when others do something: then waiting is no sign of death.
+    /// Returns whether the phase depends on other members, so that a lack of progress is not a
+    /// local failure.
     fn waits_for_others(self) -> bool {
         matches!(self, Self::Others | Self::Cluster)
     }
 }
 
-/// Grows whenever a disk has done something.
+/// A shared counter that increases whenever the disk makes progress.
 #[derive(Clone, Debug, Default)]
 pub struct Activity(Arc<AtomicU64>);
 
 impl Activity {
-    /// It has.
+    /// Records that the disk has made progress.
     pub fn record(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -68,49 +71,51 @@ impl Activity {
     }
 }
 
-/// One start. Moments are those of the process's stopwatch.
+/// The progress of a member's startup. Times are readings of the process's monotonic stopwatch.
 #[derive(Debug, Default)]
 pub struct StartupProgress {
-    /// What the disk does meanwhile.
+    /// The disk's progress counter, which is used to detect stalls.
     pub activity: Activity,
     phases: Mutex<Phases>,
 }
 
 #[derive(Debug, Default)]
 struct Phases {
-    /// Each with when it began.
+    /// The phases entered so far, each with its start time.
     started: Vec<(Phase, Duration)>,
-    /// When the last one ended.
+    /// The time at which startup finished.
     ended: Option<Duration>,
-    /// The activity at the last look, and when it was another.
+    /// The disk's progress counter at the last check. The next field is when it was last seen to
+    /// change.
     last_activity_count: u64,
     last_activity_at: Duration,
 }
 
 impl StartupProgress {
-    /// The next phase begins.
+    /// Ends the current phase and starts `phase`.
     pub fn enter(&self, phase: Phase) {
         self.enter_at(phase, stopwatch());
     }
 
-    /// The member serves.
+    /// Records that startup has finished and the member is serving.
     pub(crate) fn end(&self) {
         self.phases().ended = Some(stopwatch());
     }
 
-    /// The phases so far, each with the time it took.
+    /// Returns the phases entered so far, each with its duration.
     pub fn phase_durations(&self) -> Vec<(Phase, Duration)> {
         self.durations_at(stopwatch())
     }
 
-    /// The present phase and for how long it has lasted; none once the member serves.
+    /// Returns the current phase and how long it has lasted, or `None` once startup has finished.
     pub fn current_phase(&self, now: Duration) -> Option<(Phase, Duration)> {
         let phases = self.phases();
         let (phase, started) = *phases.started.last().filter(|_| phases.ended.is_none())?;
         Some((phase, now.saturating_sub(started)))
     }
 
-    /// For how long nothing has moved that should.
+    /// Returns how long the disk has made no progress in the current phase. Returns zero while
+    /// waiting for other members, and after startup.
     pub fn stuck_for(&self, now: Duration) -> Duration {
         let count = self.activity.count();
         let mut phases = self.phases();

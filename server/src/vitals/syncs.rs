@@ -1,4 +1,4 @@
-//! How long the log waits for its disk.
+//! Tracks WAL fsync latency: the sync in flight, and the maximum over the last minute.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,31 +7,32 @@ use std::time::Duration;
 
 use super::SAMPLES_PER_MINUTE;
 
-/// The syncs of a log, as its thread tells them. Moments are counted from any fixed one.
+/// The latency of WAL syncs, as reported by the WAL thread. All `now` arguments must share one
+/// epoch.
 #[derive(Debug, Default)]
 pub struct SyncLatency {
-    /// When the present one began, in nanoseconds and plus one; 0 while there is none.
+    /// The start time of the sync in flight, in nanoseconds plus one. Zero if there is none.
     started: AtomicU64,
-    /// The longest since the last look, in nanoseconds.
+    /// The longest sync since the last sample, in nanoseconds.
     longest: AtomicU64,
-    /// What the looks of the last minute found.
+    /// The longest sync in each second of the last minute.
     window: Mutex<VecDeque<Duration>>,
 }
 
 impl SyncLatency {
-    /// The log thread begins to wait.
+    /// Records the start of a sync.
     pub fn begin(&self, now: Duration) {
         self.started.store(nanoseconds(now) + 1, Ordering::Relaxed);
     }
 
-    /// It waits no longer.
+    /// Records the end of the sync in flight.
     pub fn end(&self, now: Duration) {
         let took = nanoseconds(self.in_flight(now));
         self.longest.fetch_max(took, Ordering::Relaxed);
         self.started.store(0, Ordering::Relaxed);
     }
 
-    /// For how long it has been waiting; zero if it does not.
+    /// Returns how long the current sync has been running, or zero if there is none.
     pub fn in_flight(&self, now: Duration) -> Duration {
         match self.started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -39,7 +40,7 @@ impl SyncLatency {
         }
     }
 
-    /// The longest wait of the last minute, the present one included.
+    /// Returns the longest sync of the last minute, including the one in flight.
     pub fn longest(&self, now: Duration) -> Duration {
         let window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = Duration::from_nanos(self.longest.load(Ordering::Relaxed));
@@ -47,7 +48,7 @@ impl SyncLatency {
         window.max(latest).max(self.in_flight(now))
     }
 
-    /// Another second is over.
+    /// Adds a sample to the one-minute window. The watchdog calls this once per second.
     #[cfg_attr(madsim, expect(dead_code, reason = "there is no watchdog"))]
     pub(super) fn sample(&self) {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,7 +74,7 @@ mod tests {
         let at = Duration::from_secs;
         syncs.begin(at(0));
         assert_eq!(syncs.in_flight(at(3)), at(3));
-        assert_eq!(syncs.longest(at(3)), at(3), "it is not over");
+        assert_eq!(syncs.longest(at(3)), at(3), "a sync in flight counts");
         syncs.end(at(4));
         assert_eq!(syncs.in_flight(at(9)), Duration::ZERO);
         for _ in 0..SAMPLES_PER_MINUTE {

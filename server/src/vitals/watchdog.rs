@@ -1,4 +1,5 @@
-//! Looks every second at what the member waits for, and says so in its log, with what to do about it.
+//! A watchdog thread that checks the member's health every second, and logs each problem with a
+//! remedy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,29 +16,30 @@ use crate::priority::ThreadPriority;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A sync that lasts is told of after this time, and again whenever it has doubled.
+/// A sync in flight is logged after this time, and again whenever its duration has doubled.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// So is a phase of the start.
+/// A startup phase is logged after this time, and again whenever its duration has doubled.
 const SLOW_PHASE_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// A healthy thread runs nearly all of the time in which it has work.
+/// A thread that waits for a CPU for this fraction of its runnable time is reported as starved. A
+/// healthy thread hardly waits at all.
 const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
-/// What lasts is told of so often.
+/// The minimum interval between warnings about CPU starvation.
 const CPU_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// How often the files of certificates are looked at.
+/// How often the certificate files are read again.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What was told last.
+/// The watchdog's state, which rate-limits its warnings.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     vitals: Arc<Vitals>,
-    /// The certificates that the member shows, each with the port that shows it.
+    /// The certificate files that the member presents, each with its side: `client` or `peer`.
     files: Vec<(&'static str, PathBuf)>,
-    /// The next length of a sync that is told of.
+    /// The duration at which the sync in flight is logged next.
     sync_threshold: Duration,
     phase_threshold: Duration,
     next_cpu_check: Duration,
@@ -46,7 +48,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts the thread; it ends with the member.
+    /// Starts the watchdog thread, which exits once `vitals` is dropped.
     pub(crate) fn start(
         vitals: &Arc<Vitals>,
         files: Vec<(&'static str, PathBuf)>,
@@ -55,7 +57,7 @@ impl Watchdog {
         let watched = Arc::downgrade(vitals);
         let thread = std::thread::Builder::new().name("watchdog".to_owned());
         thread.spawn(move || {
-            // Where processors are short, this is what is to be said.
+            // Use the highest priority, because the watchdog must be able to report CPU starvation.
             ThreadPriority::First.set_for_current_thread();
             while let Some(vitals) = watched.upgrade() {
                 watchdog.vitals = vitals;
@@ -166,7 +168,7 @@ impl Watchdog {
             begins: validity.begins,
             ends: validity.ends,
         });
-        // A side may have two: what counts is which ends first.
+        // A side may have two certificates. Keep the one that expires first.
         let mut presented: Vec<_> = presented.collect();
         presented.sort_by_key(|certificate| (certificate.side, certificate.ends));
         presented.dedup_by_key(|certificate| certificate.side);
@@ -227,8 +229,8 @@ mod tests {
 
     fn lines(work: impl FnOnce()) -> Vec<String> {
         let message = |line: &String| {
-            let line: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
-            line["msg"].as_str().expect("it has a message").to_owned()
+            let line: serde_json::Value = serde_json::from_str(line).unwrap();
+            line["msg"].as_str().unwrap().to_owned()
         };
         logged(&LogConfig::default(), work)
             .iter()
@@ -274,16 +276,16 @@ mod tests {
 
     #[test]
     fn expiring_certificate_is_logged_once_a_day() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().unwrap();
         let generated = quorate_net::tls::self_signed::certificate(directory.path(), &[], 1);
-        let file = PathBuf::from(generated.expect("it is made").cert_file);
+        let file = PathBuf::from(generated.unwrap().cert_file);
         let vitals = Arc::new(Vitals::default());
         let mut watchdog = Watchdog::new(Arc::clone(&vitals), vec![("client", file)]);
         let begin = SystemTime::now();
         let days = |days: u64| at(days * 24 * 3600);
         let messages = lines(|| {
             watchdog.check(at(0), begin + days(300));
-            // An hour before, so that a second more or less makes no day.
+            // Subtract an hour, so that a second of jitter cannot change the number of days.
             watchdog.check(days(50), begin + days(350) - at(3600));
             watchdog.check(days(50) + at(100), begin + days(350));
             watchdog.check(days(66), begin + days(366));
@@ -296,7 +298,7 @@ mod tests {
             ]
         );
         let [presented] = &vitals.certificates()[..] else {
-            panic!("one certificate is shown");
+            panic!("exactly one certificate is reported");
         };
         assert_eq!(presented.ends - presented.begins, 365 * 24 * 3600);
     }

@@ -1,5 +1,6 @@
-//! Bitnami's image and chart: all settings come as variables, among many that only the scripts read, and a script follows
-//! the log of a member that starts again to learn whether it still belongs to its cluster.
+//! Compatibility with Bitnami's container image and Helm chart. All settings are environment
+//! variables, mixed with many that only Bitnami's scripts read. After a restart, a script tails the
+//! member's log to learn whether the member still belongs to its cluster.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,7 +11,7 @@ use quorate_net::tls::TlsInfo;
 use crate::node::Node;
 use crate::requests::{client, has_key, put, retry_until_accepted, wait_until_ok};
 
-/// As the chart and the image's own scripts leave them.
+/// The environment that the chart and the container's entrypoint scripts pass to etcd.
 const VARIABLES: &str = "
     ALLOW_NONE_AUTHENTICATION=no
     BITNAMI_DEBUG=false
@@ -51,17 +52,18 @@ const VARIABLES: &str = "
 
 const CLIENT_URL: &str = "http://IP:2379";
 
-/// What the script waits for; all but the first say that the member is none any more.
+/// Log messages that Bitnami's script waits for. `CONNECTED` means success; the others mean that
+/// the member does not belong to the cluster.
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const MEMBER_ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
 const CLUSTER_ID_MISMATCH: &str = "\"error\":\"cluster ID mismatch\"";
 const FATAL: &str = "\"level\":\"fatal\"";
 
-/// The pods of a stateful set, not started yet.
+/// Configures the pods of a `StatefulSet` without starting them.
 fn pods<const SIZE: usize>() -> [Node; SIZE] {
     let mut pods: [_; SIZE] = std::array::from_fn(|_| Node::new());
-    // The chart ends each member with a comma.
+    // The chart puts a comma after every member, including the last.
     let members = pods
         .iter()
         .enumerate()
@@ -86,7 +88,7 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
         pod.wait_for_log("ready to serve client requests");
     }
     let name = std::fs::read(format!("/proc/{}/cmdline", pods[0].process_id()));
-    assert!(name.expect("it runs").starts_with(b"etcd\0"));
+    assert!(name.unwrap().starts_with(b"etcd\0"));
     let log = pods[0].log();
     for unknown in ["ETCD_ON_K8S=yes", "ETCD_CLUSTER_DOMAIN=", "ETCD_CERT_FILE="] {
         let warning = format!(
@@ -101,7 +103,8 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     put(&etcd, "k").await;
     let started_at = Instant::now();
     third.terminate();
-    // Then the script goes on, and leaves two processes with the same data.
+    // After 10 seconds, Bitnami's script stops waiting and starts a second process on the same data
+    // directory.
     assert!(started_at.elapsed() < Duration::from_secs(10));
     third.launch();
     third.wait_for_log(CONNECTED);
@@ -113,8 +116,8 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     let restarted = client(&third.localize(CLIENT_URL), &TlsInfo::default());
     assert!(has_key(&restarted, "k").await);
 
-    let member = restarted.status().await.expect("it serves");
-    let member = member.header.expect("answers have one").member_id;
+    let member = restarted.status().await.unwrap();
+    let member = member.header.unwrap().member_id;
     third.terminate();
     retry_until_accepted(async || etcd.member_remove(member).await).await;
     third.launch();
@@ -148,7 +151,8 @@ fn failed_startup_logs_a_fatal_error() {
     assert!(log.contains(FATAL), "{log}");
 }
 
-/// A pod that got the address of a former one is asked for that.
+/// A pod that reuses the IP address of a former member receives peer requests meant for that
+/// member.
 #[tokio::test]
 async fn member_id_mismatch_is_logged_with_the_etcd_message() {
     let [mut pod] = pods();
@@ -157,22 +161,19 @@ async fn member_id_mismatch_is_logged_with_the_etcd_message() {
     let etcd = client(&pod.localize(CLIENT_URL), &TlsInfo::default());
     let peer_url = "http://127.0.0.1:1".to_owned();
     let added = etcd.member_add(vec![peer_url], true).await;
-    let added = added.expect("it is alone");
-    let (cluster, other) = (
-        added.header.expect("answers have one").cluster_id,
-        added.member.expect("it was added").id,
-    );
+    let added = added.unwrap();
+    let (cluster, other) = (added.header.unwrap().cluster_id, added.member.unwrap().id);
     pod.wait_for_log("added remote peer");
     let address = pod.localize("//IP:2380");
-    let mut stream = TcpStream::connect(&address[2..]).expect("it listens");
+    let mut stream = TcpStream::connect(&address[2..]).unwrap();
     let request = format!(
         "GET /raft/stream/message/{other:x} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Server-From: {other:x}\r\n\
          X-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-Id: {cluster:x}\r\n\
          X-Raft-To: {other:x}\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).expect("it is sent");
+    stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
+    stream.read_to_string(&mut response).unwrap();
     assert!(response.ends_with("to field mismatch\n"), "{response}");
     pod.wait_for_log(MEMBER_ID_MISMATCH);
 }

@@ -1,5 +1,5 @@
-//! Debian's package and upstream's unit: systemd starts the binary with the variables of `/etc/default/etcd`, and waits to
-//! be told that it serves.
+//! Compatibility with Debian's package and etcd's upstream systemd unit. systemd starts the binary
+//! with the variables in `/etc/default/etcd` and waits for a readiness notification.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use quorate_net::tls::TlsInfo;
 use crate::node::Node;
 use crate::requests::{client, has_key, put};
 
-/// What the unit sets before it reads the file.
+/// Variables that the systemd unit sets before it reads `/etc/default/etcd`.
 const UNIT: &str = "
     DAEMON_ARGS=
     ETCD_NAME=db1
     ETCD_DATA_DIR=/var/lib/etcd/default";
 
-/// A file that has seen some versions, as those who run Patroni have it.
+/// An `/etc/default/etcd` typical of Patroni users, with settings left over from older etcd
+/// versions.
 const DEFAULTS: &str = r#"
     ## etcd(1) daemon options
     ## See "/usr/share/doc/etcd-server/op-guide/configuration.md.gz"
@@ -39,29 +40,26 @@ const DEFAULTS: &str = r#"
 #[tokio::test]
 async fn service_notifies_systemd_and_keeps_its_keys_across_a_restart() {
     let mut node = Node::new();
-    std::fs::create_dir_all(node.path("/run/systemd")).expect("made");
-    let notify_socket =
-        UnixDatagram::bind(node.path("/run/systemd/notify")).expect("the name is free");
+    std::fs::create_dir_all(node.path("/run/systemd")).unwrap();
+    let notify_socket = UnixDatagram::bind(node.path("/run/systemd/notify")).unwrap();
     let timeout = Some(Duration::from_secs(60));
-    notify_socket
-        .set_read_timeout(timeout)
-        .expect("it is a socket");
+    notify_socket.set_read_timeout(timeout).unwrap();
     let socket = "NOTIFY_SOCKET=/run/systemd/notify";
     node.set_variables(&format!("{UNIT}\n{socket}\n{DEFAULTS}"));
-    // `$DAEMON_ARGS`, which some set instead.
+    // Some users pass settings as flags in `$DAEMON_ARGS` instead of as variables.
     node.set_flags("--auto-compaction-retention=1");
     for is_first in [true, false] {
         node.launch();
         let mut received = [0; 100];
-        let length = notify_socket.recv(&mut received).expect("it tells");
+        let length = notify_socket.recv(&mut received).unwrap();
         assert_eq!(&received[..length], b"READY=1");
-        // Told is told: clients of other units come at once.
+        // Dependent units connect right after `READY=1`, so the member must already be serving.
         let etcd = client(&node.localize("http://127.0.0.1:2379"), &TlsInfo::default());
         if is_first {
             put(&etcd, "k").await;
         }
         assert!(has_key(&etcd, "k").await);
-        // `Restart=on-abnormal` leaves alone what ends well.
+        // With `Restart=on-abnormal`, systemd does not restart a service that exits cleanly.
         node.terminate();
     }
     assert!(node.path("/var/lib/etcd/default/member/wal").is_dir());

@@ -1,4 +1,5 @@
-//! The static pod that kubeadm writes, and how it lets a control plane grow.
+//! Compatibility with kubeadm: its static pod manifest, and its procedure for growing a control
+//! plane.
 
 use quorate_net::client::Client;
 use quorate_net::tls::TlsInfo;
@@ -34,7 +35,7 @@ const FLAGS: &str = "
 const LIVEZ_URL: &str = "http://127.0.0.1:2381/livez";
 const READYZ_URL: &str = "http://127.0.0.1:2381/readyz";
 
-/// A node with the certificates that kubeadm makes first.
+/// Creates a node with the certificates that kubeadm generates before it starts etcd.
 fn node(ca: &Authority) -> Node {
     let node = Node::new();
     for name in ["server", "peer"] {
@@ -48,16 +49,13 @@ fn client_for(node: &Node, identity: &TlsInfo) -> Client {
     client(&node.localize("https://IP:2379"), identity)
 }
 
-/// KB of memory that only this process has.
+/// Returns the anonymous resident memory (`RssAnon`) of the member's process, in KB.
 fn anonymous_rss_kb(node: &Node) -> u64 {
     let path = format!("/proc/{}/status", node.process_id());
-    let status = std::fs::read_to_string(path).expect("it runs");
+    let status = std::fs::read_to_string(path).unwrap();
     let line = status.lines().find(|line| line.starts_with("RssAnon:"));
     let number = line.and_then(|line| line.split_whitespace().nth(1));
-    number
-        .expect("the kernel knows it")
-        .parse()
-        .expect("a number")
+    number.unwrap().parse().unwrap()
 }
 
 #[tokio::test]
@@ -81,7 +79,7 @@ async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
         let mut joining = node(&ca);
         let peer_url = joining.localize("https://IP:2380");
         let id = add_learner(&etcd, &peer_url).await;
-        let early = etcd.member_promote(id).await.expect_err("it is not there");
+        let early = etcd.member_promote(id).await.unwrap_err();
         assert_eq!(early.to_string(), NOT_READY);
         cluster = format!("{cluster},{name}={peer_url}");
         let flags = FLAGS.replace("NAME", name).replace("CLUSTER", &cluster);
@@ -89,7 +87,7 @@ async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
         joining.launch();
         wait_until_ok(&joining.localize(LIVEZ_URL)).await;
         let ready = http_get(&joining.localize(READYZ_URL), &identity).await;
-        assert_eq!(ready.expect("it answers").0, 503, "it is a learner");
+        assert_eq!(ready.unwrap().0, 503, "a learner is not ready");
         retry_until_accepted(async || etcd.member_promote(id).await).await;
         wait_until_ok(&joining.localize(READYZ_URL)).await;
         others.push(joining);
@@ -98,7 +96,7 @@ async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
         assert!(has_key(&client_for(other, &identity), "before").await);
     }
 
-    // An upgrade writes the manifest anew, with what it first said.
+    // A kubeadm upgrade rewrites the manifest with the member's original flags.
     first.terminate();
     first.launch();
     wait_until_ok(&first.localize(READYZ_URL)).await;

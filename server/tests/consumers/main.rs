@@ -1,8 +1,9 @@
-//! Those who start etcd: each with the very flags, variables and files that it writes, and with what its scripts and probes
-//! then expect.
+//! Compatibility tests for the tools and distributions that launch etcd ("consumers"). Each test
+//! uses the exact flags, environment variables and files of one consumer, and checks the behavior
+//! that its scripts and probes rely on.
 
 #[path = "../members/authority.rs"]
-#[expect(dead_code, reason = "the members' tests want more of it")]
+#[expect(dead_code, reason = "the member tests use more of this module")]
 mod authority;
 mod bitnami;
 mod debian;

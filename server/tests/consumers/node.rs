@@ -1,5 +1,6 @@
-//! A member as a consumer starts it: with the very words of its flags, variables and files. Only addresses and paths are
-//! moved: ports to free ones, and all files below a directory that stands for the root of the node.
+//! Test harness that launches a member with a consumer's verbatim flags, environment variables and
+//! files. Only addresses and paths are rewritten: ports become free ports, and absolute paths move
+//! under a temporary root directory.
 
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
@@ -12,19 +13,19 @@ use crate::authority::Authority;
 use crate::ports::free_port;
 use crate::process::{Process, quorate};
 
-/// The ports that consumers write.
+/// Well-known ports in consumer configurations. Each node maps them to free ports.
 const PORTS: [u16; 7] = [2379, 2380, 2381, 2382, 9977, 9978, 9979];
 
-/// The node's own address, beside `127.0.0.1`; `IP` in the words of a consumer.
+/// The node's non-localhost address. It replaces the placeholder `IP` in consumer configurations.
 pub(crate) const IP: &str = "127.0.0.2";
 
-/// One machine, pod or container with a member.
+/// A simulated machine, pod or container that runs one member.
 pub(crate) struct Node {
     root: TempDir,
     ports: [u16; PORTS.len()],
     flags: Vec<String>,
     variables: Vec<(String, String)>,
-    /// Whom the process belongs to, and which binary it may read.
+    /// The user ID to run as, and a copy of the binary that this user can execute.
     user: Option<(u32, PathBuf)>,
     process: Option<Process>,
 }
@@ -32,7 +33,7 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn new() -> Self {
         Self {
-            root: TempDir::new().expect("the system has a temporary directory"),
+            root: TempDir::new().unwrap(),
             ports: PORTS.map(|_| free_port()),
             flags: Vec::new(),
             variables: Vec::new(),
@@ -41,7 +42,7 @@ impl Node {
         }
     }
 
-    /// A consumer's text, with the addresses and paths of this node.
+    /// Rewrites the addresses, ports and paths in a consumer's configuration to those of this node.
     pub(crate) fn localize(&self, text: &str) -> String {
         let root = self.root.path().display();
         let mut text = text
@@ -62,29 +63,32 @@ impl Node {
         localized
     }
 
-    /// Where a path of the node really is.
+    /// Resolves `path` under the node's temporary root directory.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.root.path().join(path.trim_start_matches('/'))
     }
 
-    /// Writes a file of the node.
+    /// Writes a file under the node's root directory, creating its parent directories.
     pub(crate) fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
-        std::fs::create_dir_all(path.parent().expect("it is in a folder")).expect("made");
-        std::fs::write(path, text).expect("written");
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
     }
 
-    /// Lays a certificate for servers and clients and its key to `path.crt` and `path.key`, and the authority's to `ca`.
+    /// Issues a certificate for server and client use, and writes it to `<path>.crt` and its key to
+    /// `<path>.key`. Copies the CA certificate to `ca_file`.
     pub(crate) fn install(&self, ca: &Authority, path: &str, ca_file: &str) {
-        // `grpc-proxy` takes no certificate for its calls that names a user.
+        // The common name is empty because `grpc-proxy` rejects a client certificate that names a
+        // user.
         ca.issue("node", "", &["localhost", "127.0.0.1", IP]);
-        let read = |path: String| std::fs::read_to_string(path).expect("it was issued");
+        let read = |path: String| std::fs::read_to_string(path).unwrap();
         self.write(&format!("{path}.crt"), &read(ca.path("node.pem")));
         self.write(&format!("{path}.key"), &read(ca.path("node.key")));
         self.write(ca_file, &read(ca.certificate()));
     }
 
-    /// The flags of the next start, as words between spaces; `""` is an empty one.
+    /// Sets the flags for the next launch from whitespace-separated text. `""` stands for an empty
+    /// argument.
     pub(crate) fn set_flags(&mut self, text: &str) {
         let text = self.localize(text);
         let arguments = text.split_whitespace();
@@ -93,44 +97,45 @@ impl Node {
             .collect();
     }
 
-    /// The whole environment of the next start, as systemd reads it from a file.
+    /// Sets the entire environment for the next launch from text in systemd's `EnvironmentFile`
+    /// format.
     pub(crate) fn set_variables(&mut self, text: &str) {
         let text = self.localize(text);
         let lines = text.lines().map(str::trim);
         let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let pairs = lines.map(|line| line.split_once('=').expect("a name and a value"));
+        let pairs = lines.map(|line| line.split_once('=').unwrap());
         self.variables = pairs
             .map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()))
             .collect();
     }
 
-    /// Sets one of these variables anew.
+    /// Changes the value of a variable that `set_variables` has already defined.
     pub(crate) fn set_variable(&mut self, name: &str, value: &str) {
         let mut known = self.variables.iter_mut();
         let known = known.find(|(known, _)| known == name);
-        known.expect("consumers set it").1 = value.to_owned();
+        known.unwrap().1 = value.to_owned();
     }
 
-    /// Gives the node's files to this user, and starts the process as it; only root can.
+    /// Makes `user` the owner of the node's files and of its future processes. Requires root.
     pub(crate) fn run_as(&mut self, user: u32) {
-        // The build's own folder may be closed to others.
+        // Copy the binary, because the build directory may be unreadable for other users.
         let binary = self.path("/usr/local/bin/etcd");
-        std::fs::create_dir_all(binary.parent().expect("it is in a folder")).expect("made");
-        std::fs::copy(quorate().get_program(), &binary).expect("copied");
+        std::fs::create_dir_all(binary.parent().unwrap()).unwrap();
+        std::fs::copy(quorate().get_program(), &binary).unwrap();
         chown_recursive(self.root.path(), user);
         self.user = Some((user, binary));
     }
 
-    /// Starts the process without waiting for anything.
+    /// Spawns the process without waiting for it to become ready.
     pub(crate) fn launch(&mut self) {
-        assert!(self.process.is_none(), "it runs already");
+        assert!(self.process.is_none(), "the process is already running");
         let mut command = quorate();
         if let Some((user, binary)) = &self.user {
             command = Command::new(binary);
-            // Leaving root behind drops all capabilities as well.
+            // Switching from root to another user also drops all capabilities.
             command.uid(*user).gid(*user);
         }
-        // Scripts find the process by its name.
+        // Consumers' scripts look for a process named `etcd`.
         command.arg0("etcd").args(&self.flags);
         command
             .env_clear()
@@ -138,7 +143,7 @@ impl Node {
         self.process = Some(Process::spawn(command.current_dir(self.root.path())));
     }
 
-    /// Waits until a log line holds `text`.
+    /// Waits until a log line contains `text`.
     pub(crate) fn wait_for_log(&self, text: &str) {
         let log = &self.running().log;
         assert!(
@@ -148,40 +153,39 @@ impl Node {
         );
     }
 
-    /// What has been logged so far.
+    /// Returns the log output so far.
     pub(crate) fn log(&self) -> String {
         self.running().log.text()
     }
 
-    /// The number of the process.
     pub(crate) fn process_id(&self) -> u32 {
         self.running().child.id()
     }
 
-    /// Asks the process to end, as every supervisor does.
+    /// Sends SIGTERM, as process supervisors do, and asserts that the process exits successfully.
     pub(crate) fn terminate(&mut self) {
         let id = self.process_id().to_string();
         let sent = Command::new("kill").args(["-TERM", &id]).status();
-        assert!(sent.expect("there is kill").success());
+        assert!(sent.unwrap().success());
         let (status, log) = self.wait_exit();
         assert!(status.success(), "{log}");
     }
 
-    /// Waits for the end; also gives all that was logged.
+    /// Waits for the process to exit, and returns its exit status and complete log.
     pub(crate) fn wait_exit(&mut self) -> (ExitStatus, String) {
-        let mut process = self.process.take().expect("it was started");
+        let mut process = self.process.take().unwrap();
         let exited = process.log.wait_for_end();
         let log = process.log.text();
         if !exited {
             let _ = process.child.kill();
         }
-        let status = process.child.wait().expect("it is our child");
-        assert!(exited, "it does not end:\n{log}");
+        let status = process.child.wait().unwrap();
+        assert!(exited, "the process did not exit:\n{log}");
         (status, log)
     }
 
     fn running(&self) -> &Process {
-        self.process.as_ref().expect("it was started")
+        self.process.as_ref().unwrap()
     }
 }
 
@@ -197,12 +201,12 @@ impl Drop for Node {
     }
 }
 
-/// Changes the owner of a folder with all in it.
+/// Changes the owner and group of `path` and everything below it.
 fn chown_recursive(path: &Path, user: u32) {
-    chown(path, Some(user), Some(user)).expect("root may");
+    chown(path, Some(user), Some(user)).unwrap();
     if path.is_dir() {
-        for entry in std::fs::read_dir(path).expect("it is a folder") {
-            chown_recursive(&entry.expect("listed").path(), user);
+        for entry in std::fs::read_dir(path).unwrap() {
+            chown_recursive(&entry.unwrap().path(), user);
         }
     }
 }

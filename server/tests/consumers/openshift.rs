@@ -1,5 +1,5 @@
-//! The static pod of OpenShift: flags of older versions beside variables for everything, and a proxy that hands on the
-//! metrics.
+//! Compatibility with OpenShift's static pod, which mixes flags from older etcd versions with
+//! environment variables, and exposes metrics through `grpc-proxy`.
 
 use quorate_net::tls::TlsInfo;
 
@@ -63,7 +63,7 @@ const PROXY: &str = r#"grpc-proxy start
     --listen-cipher-suites TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
     --tls-min-version TLS1.2"#;
 
-/// A container of the pod, with its certificates.
+/// Creates one container of the pod, with its certificates installed.
 fn container(ca: &Authority) -> Node {
     let node = Node::new();
     let certificates = "/etc/kubernetes/static-pod-certs";
@@ -86,7 +86,7 @@ async fn pod_serves_on_all_addresses_and_the_proxy_forwards_its_metrics() {
     let mut member = container(&ca);
     member.set_flags(FLAGS);
     member.set_variables(VARIABLES);
-    // The first one is made while the cluster is installed.
+    // The first member is bootstrapped during cluster installation, with the state `new`.
     member.set_variable("ETCD_INITIAL_CLUSTER_STATE", "new");
     member.launch();
     member.wait_for_log("ready to serve client requests");
@@ -109,7 +109,7 @@ async fn pod_serves_on_all_addresses_and_the_proxy_forwards_its_metrics() {
         format!("{metrics}/metrics"),
         proxy.localize("https://IP:9979/metrics"),
     ] {
-        let (code, text) = http_get(&metrics_url, &identity).await.expect("it answers");
+        let (code, text) = http_get(&metrics_url, &identity).await.unwrap();
         let has_member_metrics = text.lines().any(|line| line == "etcd_server_has_leader 1");
         assert!(code == 200 && has_member_metrics, "{metrics_url}: {text}");
     }

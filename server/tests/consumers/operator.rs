@@ -1,4 +1,5 @@
-//! etcd's operator: a stateful set whose members join one after the other, with the state of the cluster in variables.
+//! Compatibility with etcd-operator: a `StatefulSet` whose members join one at a time and read the
+//! cluster state from environment variables.
 
 use quorate_net::client::Client;
 use quorate_net::tls::TlsInfo;
@@ -20,7 +21,7 @@ const VARIABLES: &str = "
     ETCD_INITIAL_CLUSTER=CLUSTER
     ETCD_DATA_DIR=/var/lib/etcd";
 
-/// Gives the pod what the operator's template and configuration map say now.
+/// Applies the operator's pod template and current `ConfigMap` to the pod.
 fn configure(pod: &mut Node, number: usize, cluster: &str) {
     let name = format!("sample-{number}");
     let state = if cluster.contains(',') {
@@ -39,11 +40,11 @@ fn client_for(pod: &Node) -> Client {
     client(&pod.localize("http://IP:2379"), &TlsInfo::default())
 }
 
-/// The operator reads a key that need not be there, and then the status.
+/// Runs the operator's health check: a read of a key that need not exist, then a `Status` RPC.
 async fn check_health(pod: &Node) {
     let etcd = client_for(pod);
     assert!(!has_key(&etcd, "health").await);
-    let status = etcd.status().await.expect("it serves");
+    let status = etcd.status().await.unwrap();
     assert!(status.errors.is_empty(), "{status:?}");
 }
 
@@ -66,7 +67,7 @@ async fn cluster_grows_one_pod_at_a_time() {
         check_health(&pod).await;
         pods.push(pod);
     }
-    // A pod that is made anew gets the map of today.
+    // A recreated pod receives the current `ConfigMap`, not the one that it first started with.
     configure(&mut pods[0], 0, &cluster);
     pods[0].terminate();
     pods[0].launch();

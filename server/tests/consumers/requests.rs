@@ -1,4 +1,5 @@
-//! How consumers talk to a member: pages for probes, and calls for health and membership.
+//! Client helpers for the requests that consumers send: HTTP probes, health checks and membership
+//! RPCs.
 
 use std::io;
 use std::time::Duration;
@@ -11,17 +12,17 @@ use tokio::net::TcpStream;
 
 use crate::authority::Authority;
 
-/// Longer than anything takes on a busy machine.
+/// Generous timeout that no operation should reach, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What passes once a learner has the log.
+/// Transient error, returned until a learner has caught up with the leader.
 pub(crate) const NOT_READY: &str =
     "etcdserver: can only promote a learner member which is in sync with leader";
 
-/// What passes once links are five seconds old.
+/// Transient error, returned until the peer connections have been up for five seconds.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
-/// What a client of this authority shows and trusts.
+/// Issues a client certificate for `root`, and returns TLS settings that present it and trust `ca`.
 pub(crate) fn client_tls(ca: &Authority) -> TlsInfo {
     ca.issue("client", "root", &[]);
     TlsInfo {
@@ -32,16 +33,16 @@ pub(crate) fn client_tls(ca: &Authority) -> TlsInfo {
     }
 }
 
-/// The code and the body of a page.
+/// Sends a GET request to `url` and returns the status code and the body.
 pub(crate) async fn http_get(url: &str, tls_info: &TlsInfo) -> io::Result<(u16, String)> {
-    let (scheme, rest) = url.split_once("://").expect("it has a scheme");
-    let (address, path) = rest.split_once('/').expect("it has a path");
+    let (scheme, rest) = url.split_once("://").unwrap();
+    let (address, path) = rest.split_once('/').unwrap();
     let stream = TcpStream::connect(address).await?;
     if scheme == "http" {
         return send_get(stream, path).await;
     }
-    let tls = ClientTls::new(tls_info).expect("the files are there");
-    let host = address.split(':').next().expect("it has a host");
+    let tls = ClientTls::new(tls_info).unwrap();
+    let host = address.split(':').next().unwrap();
     send_get(tls.connect(host, stream).await?, path).await
 }
 
@@ -57,10 +58,10 @@ async fn send_get(
         .split_once("\r\n\r\n")
         .ok_or(io::ErrorKind::UnexpectedEof)?;
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    Ok((code.expect("a status line"), body.to_owned()))
+    Ok((code.unwrap(), body.to_owned()))
 }
 
-/// Probes a page without certificates, as a kubelet does, until it answers with 200.
+/// Polls `url` until it returns 200. Like a kubelet probe, the request has no client certificate.
 pub(crate) async fn wait_until_ok(url: &str) {
     let mut attempts = tokio::time::interval(Duration::from_millis(50));
     let outcome = tokio::time::timeout(TIMEOUT, async {
@@ -73,21 +74,21 @@ pub(crate) async fn wait_until_ok(url: &str) {
     });
     outcome
         .await
-        .unwrap_or_else(|_| panic!("{url} is never well"));
+        .unwrap_or_else(|_| panic!("{url} never returned 200"));
 }
 
-/// A client of one endpoint.
+/// Creates a client for a single endpoint.
 pub(crate) fn client(endpoint: &str, tls_info: &TlsInfo) -> Client {
     let config = Config {
-        endpoints: vec![endpoint.parse().expect("an endpoint")],
+        endpoints: vec![endpoint.parse().unwrap()],
         call_timeout: Some(TIMEOUT),
-        security: Security::tls(tls_info).expect("the files are there"),
+        security: Security::tls(tls_info).unwrap(),
         ..Config::default()
     };
-    Client::new(config).expect("it has an endpoint")
+    Client::new(config).unwrap()
 }
 
-/// Repeats a change of the members for as long as it is refused for a reason that passes by itself.
+/// Retries a membership change while it fails with a transient error. Panics on any other error.
 pub(crate) async fn retry_until_accepted<T>(change: impl AsyncFn() -> Result<T, ClientError>) -> T {
     let mut attempts = tokio::time::interval(Duration::from_millis(50));
     let accepted = tokio::time::timeout(TIMEOUT, async {
@@ -102,10 +103,11 @@ pub(crate) async fn retry_until_accepted<T>(change: impl AsyncFn() -> Result<T, 
             }
         }
     });
-    accepted.await.expect("refusals pass")
+    accepted.await.unwrap()
 }
 
-/// Repeats a change of the members that is refused for as long as it is for this reason; gives the next one.
+/// Retries a membership change while it fails with `transient_error`, and returns the first
+/// different error. Panics if the change succeeds.
 pub(crate) async fn retry_until_other_error<T>(
     transient_error: &str,
     change: impl AsyncFn() -> Result<T, ClientError>,
@@ -114,21 +116,21 @@ pub(crate) async fn retry_until_other_error<T>(
     let rejected = tokio::time::timeout(TIMEOUT, async {
         loop {
             attempts.tick().await;
-            let error = change().await.err().expect("it is refused").to_string();
+            let error = change().await.err().unwrap().to_string();
             if error != transient_error {
                 return error;
             }
         }
     });
     let error = rejected.await;
-    error.unwrap_or_else(|_| panic!("still refused: {transient_error}"))
+    error.unwrap_or_else(|_| panic!("still rejected with: {transient_error}"))
 }
 
-/// Adds a learner with this peer URL; gives its id.
+/// Adds a learner with `peer_url` and returns its member ID.
 pub(crate) async fn add_learner(client: &Client, peer_url: &str) -> u64 {
     let added =
         retry_until_accepted(async || client.member_add(vec![peer_url.to_owned()], true).await);
-    added.await.member.expect("it was added").id
+    added.await.member.unwrap().id
 }
 
 pub(crate) async fn put(client: &Client, key: &str) {
@@ -136,14 +138,14 @@ pub(crate) async fn put(client: &Client, key: &str) {
         key: key.to_owned().into(),
         ..pb::PutRequest::default()
     };
-    client.put(put).await.expect("there is a leader");
+    client.put(put).await.unwrap();
 }
 
-/// Whether a key is there, by a linearizable read.
+/// Returns whether `key` exists, using a linearizable read.
 pub(crate) async fn has_key(client: &Client, key: &str) -> bool {
     let range = pb::RangeRequest {
         key: key.to_owned().into(),
         ..pb::RangeRequest::default()
     };
-    client.range(range).await.expect("there is a leader").count == 1
+    client.range(range).await.unwrap().count == 1
 }

@@ -1,4 +1,5 @@
-//! The static pod of rke2: one configuration file, which lies in the data directory among files of the supervisor.
+//! Compatibility with RKE2's static pod. Its configuration file is in the data directory, next to
+//! other files of the RKE2 supervisor.
 
 use crate::authority::Authority;
 use crate::node::Node;
@@ -6,7 +7,7 @@ use crate::requests::{client, client_tls, has_key, http_get, put, wait_until_ok}
 
 const DATA_DIR: &str = "/var/lib/rancher/rke2/server/db/etcd";
 
-/// With a key that no version knows, as the extra arguments of users bring them.
+/// RKE2's etcd configuration. It includes an unknown key, as a user's extra arguments can produce.
 const CONFIG_FILE: &str = "
 advertise-client-urls: https://IP:2379
 client-transport-security:
@@ -67,16 +68,16 @@ async fn config_file_in_the_data_directory_works_and_supervisor_files_are_preser
             put(&etcd, "k").await;
         }
         assert!(has_key(&etcd, "k").await);
-        let status = etcd.status().await.expect("it serves");
+        let status = etcd.status().await.unwrap();
         assert!(!status.is_learner && status.errors.is_empty(), "{status:?}");
         let health = http_get(&node.localize("https://127.0.0.1:2382/health"), &identity).await;
-        assert_eq!(health.expect("it answers").0, 200);
+        assert_eq!(health.unwrap().0, 200);
         node.terminate();
     }
-    // By this the supervisor sees that there is a member.
+    // The RKE2 supervisor detects an existing member by this directory.
     assert!(node.path(&format!("{DATA_DIR}/member/wal")).is_dir());
     for name in supervisor_files {
         let content = std::fs::read_to_string(node.path(&format!("{DATA_DIR}/{name}")));
-        assert_eq!(content.expect("it is left alone"), text);
+        assert_eq!(content.unwrap(), text);
     }
 }

@@ -1,4 +1,5 @@
-//! Talos: a container with a user of its own and no capabilities, TLS 1.3 alone, and pages on another port than calls.
+//! Compatibility with Talos: a non-root container without capabilities, TLS 1.3 only, and separate
+//! ports for HTTP and gRPC.
 
 use quorate_net::tls::{TlsInfo, TlsVersion};
 
@@ -9,7 +10,7 @@ use crate::requests::{
     retry_until_other_error, wait_until_ok,
 };
 
-/// `feature-gates` comes twice, and both count.
+/// Talos's etcd flags. `--feature-gates` appears twice, and both values must take effect.
 const FLAGS: &str = "
     --advertise-client-urls=https://IP:2379
     --auto-tls=false
@@ -36,7 +37,7 @@ const FLAGS: &str = "
     --trusted-ca-file=/system/secrets/etcd/ca.crt
     --watch-progress-notify-interval=5s";
 
-/// As on ARM.
+/// The environment that Talos sets on ARM machines.
 const VARIABLES: &str = "ETCD_UNSUPPORTED_ARCH=arm64";
 
 fn machine(ca: &Authority, name: &str, others: &str, state: &str) -> Node {
@@ -75,15 +76,19 @@ async fn machine_joins_as_a_learner_without_root_privileges() {
     let get = async |url: &str, identity| http_get(&first.localize(url), identity).await;
     assert!(get("https://IP:2382/health", &tls12).await.is_err());
     let health = get("https://IP:2382/health", &identity).await;
-    assert_eq!(health.expect("it answers").0, 200);
+    assert_eq!(health.unwrap().0, 200);
     let health = get("https://IP:2379/health", &identity).await;
-    assert!(!matches!(health, Ok((200, _))), "it is for calls alone");
+    assert!(
+        !matches!(health, Ok((200, _))),
+        "the client port serves only gRPC"
+    );
 
     let others = first.localize("talos-1=https://IP:2380,");
     let mut second = machine(&ca, "talos-2", &others, "existing");
     let peer_url = second.localize("https://IP:2380");
     let id = add_learner(&etcd, &peer_url).await;
-    // A second try after a failed one: Talos knows it by these words. Within the same second etcd has others.
+    // When Talos retries a failed join, it recognizes the earlier `MemberAdd` by the error "Peer
+    // URLs already exists". Within the same second, etcd reports a duplicate member ID instead.
     let duplicate_id = "etcdserver: member ID already exist";
     let again = retry_until_other_error(duplicate_id, async || {
         etcd.member_add(vec![peer_url.clone()], true).await

@@ -1,4 +1,4 @@
-//! Auth of one member, over gRPC: logins, what they allow, and what the disk keeps of it.
+//! Authentication and authorization tests on a single member: logins, permissions and persistence.
 
 use bytes::Bytes;
 use quorate_net::client::{Client, Config, User};
@@ -18,7 +18,7 @@ async fn auth(member: &Member) -> AuthClient<Channel> {
 pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {
-        let token = token.parse().expect("it is ASCII");
+        let token = token.parse().unwrap();
         request.metadata_mut().insert("token", token);
     }
     request
@@ -39,7 +39,7 @@ fn grant(user: &str, role: &str) -> pb::AuthUserGrantRoleRequest {
     }
 }
 
-/// Root, and alice who reads and writes k.
+/// Enables auth with two users: `root`, and `alice`, who may read and write the key `k`.
 pub(crate) async fn set_up(member: &Member) -> Result<(), Status> {
     let mut auth = auth(member).await;
     auth.user_add(user("root", "rp")).await?;
@@ -96,19 +96,17 @@ async fn get(member: &Member, token: &str, key: &'static str) -> Result<(), Stat
 }
 
 fn code_and_message(result: Result<(), Status>) -> (Code, String) {
-    let status = result.expect_err("it is refused");
+    let status = result.unwrap_err();
     (status.code(), status.message().to_owned())
 }
 
 #[tokio::test]
 async fn users_are_limited_to_their_role_permissions() {
     let member = Member::alone();
-    set_up(&member).await.expect("nobody is asked for yet");
-    let alice = login(&member, "alice", "ap")
-        .await
-        .expect("the password is right");
-    put(&member, &alice, "k").await.expect("alice may");
-    get(&member, &alice, "k").await.expect("alice may");
+    set_up(&member).await.unwrap();
+    let alice = login(&member, "alice", "ap").await.unwrap();
+    put(&member, &alice, "k").await.unwrap();
+    get(&member, &alice, "k").await.unwrap();
     let denied = (
         Code::PermissionDenied,
         "etcdserver: permission denied".to_owned(),
@@ -137,10 +135,8 @@ async fn users_are_limited_to_their_role_permissions() {
             "etcdserver: authentication failed, invalid user ID or password".to_owned()
         )
     );
-    let root = login(&member, "root", "rp")
-        .await
-        .expect("the password is right");
-    put(&member, &root, "x").await.expect("root may");
+    let root = login(&member, "root", "rp").await.unwrap();
+    put(&member, &root, "x").await.unwrap();
     let delete = pb::AuthUserDeleteRequest {
         name: "alice".into(),
     };
@@ -153,16 +149,17 @@ async fn users_are_limited_to_their_role_permissions() {
         .await
         .user_delete(with_token(&root, delete))
         .await;
-    deleted.expect("root may");
+    deleted.unwrap();
     assert_eq!(code_and_message(get(&member, &alice, "k").await), invalid);
 }
 
 #[tokio::test]
 async fn regranting_a_range_can_reduce_its_permission() {
     let member = Member::alone();
-    set_up(&member).await.expect("nobody is asked for yet");
-    let root = login(&member, "root", "rp").await.expect("it is right");
-    // The role has k already: what begins there, too, stands behind it.
+    set_up(&member).await.unwrap();
+    let root = login(&member, "root", "rp").await.unwrap();
+    // The role already has a permission for `k`, so the range `[k, m)` becomes its second
+    // permission with that start key.
     for kind in [Type::Readwrite, Type::Read] {
         let grant = pb::AuthRoleGrantPermissionRequest {
             name: "keeper".to_owned(),
@@ -174,24 +171,20 @@ async fn regranting_a_range_can_reduce_its_permission() {
         };
         let mut auth = auth(&member).await;
         let granted = auth.role_grant_permission(with_token(&root, grant)).await;
-        granted.expect("root may");
-        let alice = login(&member, "alice", "ap").await.expect("it is right");
-        get(&member, &alice, "l").await.expect("alice may");
+        granted.unwrap();
+        let alice = login(&member, "alice", "ap").await.unwrap();
+        get(&member, &alice, "l").await.unwrap();
         let written = put(&member, &alice, "l").await;
         assert_eq!(written.is_ok(), kind == Type::Readwrite, "{written:?}");
-        put(&member, &alice, "k")
-            .await
-            .expect("that is another permission");
+        put(&member, &alice, "k").await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn restart_preserves_auth_but_invalidates_tokens() {
     let mut member = Member::alone();
-    set_up(&member).await.expect("nobody is asked for yet");
-    let before = login(&member, "alice", "ap")
-        .await
-        .expect("the password is right");
+    set_up(&member).await.unwrap();
+    let before = login(&member, "alice", "ap").await.unwrap();
     member.kill();
     member.start();
     let invalid = (
@@ -199,26 +192,24 @@ async fn restart_preserves_auth_but_invalidates_tokens() {
         "etcdserver: invalid auth token".to_owned(),
     );
     assert_eq!(code_and_message(get(&member, &before, "k").await), invalid);
-    let alice = login(&member, "alice", "ap")
-        .await
-        .expect("the password is still right");
-    get(&member, &alice, "k").await.expect("alice may still");
+    let alice = login(&member, "alice", "ap").await.unwrap();
+    get(&member, &alice, "k").await.unwrap();
 }
 
 #[tokio::test]
 async fn client_logs_in_again_when_its_token_is_invalidated() {
     let member = Member::alone();
-    set_up(&member).await.expect("nobody is asked for yet");
+    set_up(&member).await.unwrap();
     let client = Client::new(Config {
-        endpoints: vec![member.client_address().parse().expect("an endpoint")],
+        endpoints: vec![member.client_address().parse().unwrap()],
         user: Some(User {
             name: "alice".into(),
             password: "ap".into(),
         }),
         ..Config::default()
     });
-    let client = client.expect("it has an endpoint");
-    let root = login(&member, "root", "rp").await.expect("it is right");
+    let client = client.unwrap();
+    let root = login(&member, "root", "rp").await.unwrap();
     let invalidate_tokens = async || {
         let change = pb::AuthUserChangePasswordRequest {
             name: "alice".into(),
@@ -227,15 +218,15 @@ async fn client_logs_in_again_when_its_token_is_invalidated() {
         };
         let mut auth = auth(&member).await;
         let changed = auth.user_change_password(with_token(&root, change)).await;
-        changed.expect("root may");
+        changed.unwrap();
     };
     let put = pb::PutRequest {
         key: "k".into(),
         ..pb::PutRequest::default()
     };
-    client.put(put.clone()).await.expect("it has no token yet");
+    client.put(put.clone()).await.unwrap();
     invalidate_tokens().await;
-    client.put(put.clone()).await.expect("its token has ended");
+    client.put(put.clone()).await.unwrap();
 
     invalidate_tokens().await;
     let mut watches = client.watches();
@@ -245,7 +236,7 @@ async fn client_logs_in_again_when_its_token_is_invalidated() {
         ..pb::WatchCreateRequest::default()
     };
     watches.add(create).await;
-    let (_, response) = watches.next().await.expect("it is watched all the same");
+    let (_, response) = watches.next().await.unwrap();
     assert_eq!((response.canceled, response.events.len()), (false, 2));
 
     invalidate_tokens().await;
@@ -253,6 +244,6 @@ async fn client_logs_in_again_when_its_token_is_invalidated() {
         key: "x".into(),
         ..put
     });
-    let rejected = late.await.expect_err("it is not alice's");
+    let rejected = late.await.unwrap_err();
     assert_eq!(rejected.to_string(), "etcdserver: permission denied");
 }

@@ -1,4 +1,4 @@
-//! Who is answered what, against what etcd answers.
+//! Golden test that compares the response to every RPC and caller with etcd's recorded response.
 
 use crate::auth_matrix::{self, CERTIFICATES, Doors};
 use crate::authority::Authority;
@@ -6,10 +6,10 @@ use crate::ports::free_port;
 use crate::support::Member;
 use quorate_net::tls::TlsInfo;
 
-/// What etcd 3.7.4 answers; made by `quorate-bench auth-matrix --beside`.
+/// The responses of etcd 3.7.4, recorded with `quorate-bench auth-matrix --beside`.
 const ETCD_TABLE: &str = include_str!("auth_matrix/table.txt");
 
-/// Prints what differs, line by line.
+/// Returns the lines that appear in only one of the two tables, each with its row heading.
 fn differences(ours: &str, etcd: &str) -> Vec<String> {
     let (ours, etcd): (Vec<_>, Vec<_>) = (ours.lines().collect(), etcd.lines().collect());
     let lines_only_in = |sign: &str, left: &[&str], right: &[&str]| -> Vec<String> {
@@ -19,7 +19,7 @@ fn differences(ours: &str, etcd: &str) -> Vec<String> {
             if !line.starts_with(' ') {
                 row = line;
             }
-            // A line means something together with its row only.
+            // Compare an indented line only with the lines under the same row heading.
             let row_index = right.iter().position(|other| *other == row);
             let right_lines = row_index.map_or(&[][..], |row_index| &right[row_index + 1..]);
             let right_lines = right_lines.iter().take_while(|line| line.starts_with(' '));
@@ -59,13 +59,13 @@ async fn every_caller_gets_the_same_response_as_from_etcd() {
             ..TlsInfo::default()
         };
         let connected = auth_matrix::connect_as(secure.clone(), &info).await;
-        by_certificate.push(connected.expect("the certificate is good"));
+        by_certificate.push(connected.unwrap());
     }
     let connections = Doors {
         plain: member.channel().await,
         by_certificate,
     };
-    let table = auth_matrix::run(connections).await.expect("root may");
+    let table = auth_matrix::run(connections).await.unwrap();
     let differences = differences(&auth_matrix::render(&table), ETCD_TABLE);
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

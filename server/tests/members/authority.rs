@@ -1,4 +1,4 @@
-//! Certificates for tests, in a directory of their own.
+//! A test certificate authority (CA) that writes certificates to a temporary directory.
 
 use std::time::{Duration, SystemTime};
 
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// An authority and what it has issued.
+/// A self-signed CA and the directory that holds its issued certificates.
 pub(crate) struct Authority {
     directory: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -19,33 +19,34 @@ pub(crate) struct Authority {
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        let directory = TempDir::new().expect("the system has a temporary directory");
+        let directory = TempDir::new().unwrap();
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = parameters.self_signed(&key).expect("a certificate");
-        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).expect("written");
+        let key = KeyPair::generate().unwrap();
+        let certificate = parameters.self_signed(&key).unwrap();
+        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
         let issuer = Issuer::new(parameters, key);
         Self { directory, issuer }
     }
 
-    /// A file of the directory.
+    /// Returns the path of the file `name` in the CA's directory.
     pub(crate) fn path(&self, name: &str) -> String {
         let path = self.directory.path().join(name);
-        path.to_str().expect("it is text").to_owned()
+        path.to_str().unwrap().to_owned()
     }
 
-    /// The certificate that signs all others.
+    /// Returns the path of the CA certificate.
     pub(crate) fn certificate(&self) -> String {
         self.path("ca.pem")
     }
 
-    /// Writes `name.pem` and `name.key`, in place of what is there: a certificate for servers and clients.
+    /// Issues a certificate for server and client use. Writes or overwrites `<name>.pem` and
+    /// `<name>.key`.
     pub(crate) fn issue(&self, name: &str, common_name: &str, hosts: &[&str]) {
         self.issue_with(name, common_name, hosts, |_| {});
     }
 
-    /// The same, expired yesterday.
+    /// Like [`Self::issue`], but the certificate expired a day ago.
     pub(crate) fn issue_expired(&self, name: &str, common_name: &str, hosts: &[&str]) {
         self.issue_with(name, common_name, hosts, |parameters| {
             parameters.not_before = (SystemTime::now() - 2 * DAY).into();
@@ -53,7 +54,7 @@ impl Authority {
         });
     }
 
-    /// The same, with a serial number to revoke.
+    /// Like [`Self::issue`], but with a known serial number to pass to [`Self::revoke`].
     pub(crate) fn issue_numbered(&self, name: &str, common_name: &str, serial: u64) {
         self.issue_with(name, common_name, &[], |parameters| {
             parameters.serial_number = Some(SerialNumber::from(serial));
@@ -68,7 +69,7 @@ impl Authority {
         customize: impl FnOnce(&mut CertificateParams),
     ) {
         let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        let mut parameters = CertificateParams::new(hosts).expect("they are hosts");
+        let mut parameters = CertificateParams::new(hosts).unwrap();
         parameters.distinguished_name = DistinguishedName::new();
         let subject = &mut parameters.distinguished_name;
         if !common_name.is_empty() {
@@ -79,15 +80,16 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         customize(&mut parameters);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate().unwrap();
         let signed = parameters.signed_by(&key, &self.issuer);
-        let certificate = signed.expect("a certificate").pem();
-        // The key first: whoever reads in between sees a pair that does not fit, and keeps the old one.
-        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).expect("written");
-        std::fs::write(self.path(&format!("{name}.pem")), certificate).expect("written");
+        let certificate = signed.unwrap().pem();
+        // Write the key first. A server that reloads between the two writes sees a mismatched pair
+        // and keeps its old certificate.
+        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
+        std::fs::write(self.path(&format!("{name}.pem")), certificate).unwrap();
     }
 
-    /// Writes `crl.der`, in place of what is there.
+    /// Writes or overwrites `crl.der` with a certificate revocation list of `serials`.
     pub(crate) fn revoke(&self, serials: &[u64]) {
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -103,7 +105,7 @@ impl Authority {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = list.signed_by(&self.issuer).expect("a list");
-        std::fs::write(self.path("crl.der"), list.der()).expect("written");
+        let list = list.signed_by(&self.issuer).unwrap();
+        std::fs::write(self.path("crl.der"), list.der()).unwrap();
     }
 }

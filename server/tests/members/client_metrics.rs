@@ -1,4 +1,4 @@
-//! Who costs a member the most is named by its metrics.
+//! Tests of the per-client metrics, which identify the clients that cause the most load.
 
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb as pb;
@@ -16,13 +16,13 @@ fn put(value_bytes: usize) -> pb::PutRequest {
     }
 }
 
-/// The metric's value for the client whose labels hold this.
+/// Returns the value of the series of `metric` whose labels contain `client`.
 fn rate(metrics: &str, metric: &str, client: &str) -> f64 {
     let mut lines = metrics.lines().filter(|line| line.starts_with(metric));
     let line = lines.find(|line| line.contains(client));
     let line = line.unwrap_or_else(|| panic!("{metric} has no {client}:\n{metrics}"));
-    let value = line.rsplit_once(' ').expect("a value").1;
-    value.parse().expect("a number")
+    let value = line.rsplit_once(' ').unwrap().1;
+    value.parse().unwrap()
 }
 
 #[tokio::test]
@@ -30,14 +30,14 @@ async fn clients_are_labeled_by_address_and_agent_or_by_user() {
     let member = Member::alone();
     let url = format!("http://{}", member.client_address());
     let connect = async |agent: &'static str| {
-        let endpoint = Channel::from_shared(url.clone()).expect("it is a URL");
-        let endpoint = endpoint.user_agent(agent).expect("it is a header");
-        KvClient::new(endpoint.connect().await.expect("the member serves"))
+        let endpoint = Channel::from_shared(url.clone()).unwrap();
+        let endpoint = endpoint.user_agent(agent).unwrap();
+        KvClient::new(endpoint.connect().await.unwrap())
     };
     let (mut heavy, mut light) = (connect("greedy/\"1\"").await, connect("modest/1").await);
-    light.put(put(1)).await.expect("it is legal");
+    light.put(put(1)).await.unwrap();
     for _ in 0..200 {
-        heavy.put(put(10_000)).await.expect("it is legal");
+        heavy.put(put(10_000)).await.unwrap();
     }
     let (_, metrics) = get(&member.client_address(), "/metrics");
     let heavy = r#"{address="127.0.0.1",agent="greedy/\"1\" tonic/"#;
@@ -55,11 +55,11 @@ async fn clients_are_labeled_by_address_and_agent_or_by_user() {
     );
     assert!(heavy_rates.1 > 10_000.0 * heavy_rates.0 && light_rates.1 < heavy_rates.1 / 200.0);
 
-    set_up(&member).await.expect("it is legal");
-    let token = login(&member, "alice", "ap").await.expect("it is hers");
+    set_up(&member).await.unwrap();
+    let token = login(&member, "alice", "ap").await.unwrap();
     for _ in 0..10 {
         let request = with_token(&token, put(1));
-        light.put(request).await.expect("she may");
+        light.put(request).await.unwrap();
     }
     let (_, metrics) = get(&member.client_address(), "/metrics");
     let alice = r#"{address="",agent="",user="alice"}"#;

@@ -1,4 +1,5 @@
-//! Clients that come by TLS: who is let in, as whom, and what becomes of those who are not.
+//! Client TLS tests: certificate verification, revocation, reloading and authentication by common
+//! name.
 
 use std::io;
 
@@ -19,7 +20,8 @@ use crate::support::Member;
 
 const LOCAL_HOSTS: &[&str] = &["localhost", "127.0.0.1"];
 
-/// A member that has no listener for clients but `https`, with the authority's certificate `server`.
+/// Configures a member whose only client listener uses TLS, with a certificate named `server`
+/// issued by `ca`.
 pub(crate) fn tls_member(ca: &Authority, flags: &[&str]) -> Member {
     ca.issue("server", "", LOCAL_HOSTS);
     let member = Member::cluster(1).remove(0);
@@ -37,7 +39,7 @@ pub(crate) fn tls_member(ca: &Authority, flags: &[&str]) -> Member {
         .with(flags)
 }
 
-/// One that demands certificates of this authority.
+/// Configures a TLS member that requires client certificates issued by `ca`.
 fn mutual_tls_member(ca: &Authority, flags: &[&str]) -> Member {
     let member = tls_member(ca, &["--client-cert-auth"]);
     member
@@ -45,7 +47,7 @@ fn mutual_tls_member(ca: &Authority, flags: &[&str]) -> Member {
         .with(flags)
 }
 
-/// What a client needs to trust the authority; with one of its certificates, if it has one.
+/// Returns client TLS settings that trust `ca` and present the certificate `name`, if given.
 fn client_tls(ca: &Authority, name: Option<&str>) -> TlsInfo {
     let file = |extension: &str| name.map(|name| ca.path(&format!("{name}.{extension}")));
     TlsInfo {
@@ -57,14 +59,14 @@ fn client_tls(ca: &Authority, name: Option<&str>) -> TlsInfo {
 }
 
 async fn connect(member: &Member, info: &TlsInfo) -> io::Result<ClientStream<TcpStream>> {
-    let tls = ClientTls::new(info).expect("the files are there");
+    let tls = ClientTls::new(info).unwrap();
     let stream = TcpStream::connect(member.client_address()).await?;
     tls.connect("127.0.0.1", stream).await
 }
 
-/// A gRPC connection.
+/// Opens a gRPC channel over TLS.
 async fn channel(member: &Member, info: &TlsInfo) -> Result<Channel, Status> {
-    let tls = ClientTls::new(info).expect("the files are there");
+    let tls = ClientTls::new(info).unwrap();
     let tls = tls.with_alpn_protocols(&["h2"]);
     let address = member.client_address();
     let connector = tower::service_fn(move |_| {
@@ -93,7 +95,8 @@ async fn put(member: &Member, info: &TlsInfo, key: &str) -> Result<(), Status> {
     kv.put(put_request(key, b"v".to_vec())).await.map(drop)
 }
 
-/// An HTTP/1 request; gives the whole answer, which must end as TLS demands.
+/// Sends an HTTP/1.1 request and returns the raw response. Panics if the server closes the
+/// connection without a TLS `close_notify`.
 async fn http_request(
     stream: &mut (impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin),
     head: &str,
@@ -103,12 +106,9 @@ async fn http_request(
         "{head} HTTP/1.1\r\nHost: elsewhere\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    stream.write_all(request.as_bytes()).await.expect("written");
+    stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
-    stream
-        .read_to_string(&mut response)
-        .await
-        .expect("answered");
+    stream.read_to_string(&mut response).await.unwrap();
     response
 }
 
@@ -120,30 +120,26 @@ async fn only_unexpired_certificates_from_the_trusted_ca_are_accepted() {
     ca.issue("alice", "alice", &[]);
     put(&member, &client_tls(&ca, Some("alice")), "k")
         .await
-        .expect("alice is let in");
+        .unwrap();
 
-    put(&member, &client_tls(&ca, None), "k")
-        .await
-        .expect_err("no certificate");
+    put(&member, &client_tls(&ca, None), "k").await.unwrap_err();
     ca.issue_expired("old", "alice", &[]);
     put(&member, &client_tls(&ca, Some("old")), "k")
         .await
-        .expect_err("an expired one");
+        .unwrap_err();
     let other = Authority::new();
     other.issue("alice", "alice", &[]);
     let foreign = TlsInfo {
         trusted_ca_file: ca.certificate(),
         ..client_tls(&other, Some("alice"))
     };
-    put(&member, &foreign, "k")
-        .await
-        .expect_err("a foreign one");
+    put(&member, &foreign, "k").await.unwrap_err();
     member.wait_for_log("rejected connection on client endpoint");
-    // And the client looks at the server's.
+    // A client that trusts a different CA rejects the server's certificate.
     let distrusting = client_tls(&other, Some("alice"));
     let rejected = connect(&member, &distrusting).await;
-    rejected.expect_err("the server is of another authority");
-    // Plain text is not understood.
+    rejected.unwrap_err();
+    // The TLS port does not serve plaintext HTTP.
     let mut plain = TcpStream::connect(member.client_address()).await.unwrap();
     plain
         .write_all(b"GET /version HTTP/1.1\r\n\r\n")
@@ -162,9 +158,9 @@ async fn revoked_certificates_and_unlisted_hostnames_are_rejected() {
     member.start();
     ca.issue_numbered("alice", "alice", 4711);
     let alice = client_tls(&ca, Some("alice"));
-    put(&member, &alice, "k").await.expect("not revoked yet");
+    put(&member, &alice, "k").await.unwrap();
     ca.revoke(&[1, 4711]);
-    put(&member, &alice, "k").await.expect_err("revoked");
+    put(&member, &alice, "k").await.unwrap_err();
 
     let mut member = mutual_tls_member(
         &ca,
@@ -178,10 +174,10 @@ async fn revoked_certificates_and_unlisted_hostnames_are_rejected() {
     ca.issue("there", "", &["c.example.com"]);
     put(&member, &client_tls(&ca, Some("here")), "k")
         .await
-        .expect("it is listed");
+        .unwrap();
     put(&member, &client_tls(&ca, Some("there")), "k")
         .await
-        .expect_err("it is not");
+        .unwrap_err();
 }
 
 #[tokio::test]
@@ -191,9 +187,9 @@ async fn server_certificate_is_reloaded_without_a_restart() {
     member.start();
     let served_certificate = async || {
         let stream = connect(&member, &client_tls(&ca, None)).await;
-        let stream = stream.expect("it shakes hands");
+        let stream = stream.unwrap();
         let certificates = stream.get_ref().1.peer_certificates();
-        certificates.expect("it shows one")[0].to_vec()
+        certificates.unwrap()[0].to_vec()
     };
     let before = served_certificate().await;
     assert_eq!(before, served_certificate().await);
@@ -209,15 +205,15 @@ async fn one_port_serves_plain_text_and_tls() {
     let mut member = member.with(&["--listen-client-urls", &both]);
     member.start();
     let info = client_tls(&ca, None);
-    put(&member, &info, "k").await.expect("gRPC by TLS");
+    put(&member, &info, "k").await.unwrap();
     let plain = member.kv().await.put(put_request("k", Vec::new())).await;
-    plain.expect("gRPC in plain text");
+    plain.unwrap();
 
-    let mut stream = connect(&member, &info).await.expect("it shakes hands");
+    let mut stream = connect(&member, &info).await.unwrap();
     let response = http_request(&mut stream, "GET /version", "").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert!(response.contains("\"etcdserver\":\"3.7.4\""), "{response}");
-    // The white list of hosts is for plain text.
+    // `--host-whitelist` applies only to plaintext connections.
     let mut stream = TcpStream::connect(member.client_address()).await.unwrap();
     let response = http_request(&mut stream, "GET /version", "").await;
     assert!(response.starts_with("HTTP/1.1 421"), "{response}");
@@ -239,16 +235,16 @@ async fn http_and_metrics_listeners_serve_tls() {
     );
     member.start();
     let info = client_tls(&ca, None);
-    put(&member, &info, "k").await.expect("gRPC");
-    let tls = ClientTls::new(&info).expect("the files are there");
+    put(&member, &info, "k").await.unwrap();
+    let tls = ClientTls::new(&info).unwrap();
     for (url, path, exists) in [
         (&http, "/version", true),
         (&metrics, "/metrics", true),
         (&metrics, "/version", false),
     ] {
         let address = url.trim_start_matches("https://");
-        let stream = TcpStream::connect(address).await.expect("it listens");
-        let mut stream = tls.connect("127.0.0.1", stream).await.expect("shaken");
+        let stream = TcpStream::connect(address).await.unwrap();
+        let mut stream = tls.connect("127.0.0.1", stream).await.unwrap();
         let response = http_request(&mut stream, &format!("GET {path}"), "").await;
         let code = if exists {
             "HTTP/1.1 200"
@@ -266,22 +262,22 @@ async fn large_responses_arrive_intact_over_tls_1_2_and_1_3() {
     member.start();
     for version in ["TLS1.2", "TLS1.3"] {
         let info = TlsInfo {
-            max_version: TlsVersion::parse(version).expect("there is"),
+            max_version: TlsVersion::parse(version).unwrap(),
             ..client_tls(&ca, None)
         };
-        let mut kv = KvClient::new(channel(&member, &info).await.expect("connected"));
+        let mut kv = KvClient::new(channel(&member, &info).await.unwrap());
         kv = kv.max_decoding_message_size(64 << 20);
         let value: Vec<u8> = (0..1_000_000_u32).map(|n| (n % 251) as u8).collect();
         for number in 0..8 {
             let put = put_request(&format!("big{number}"), value.clone());
-            kv.put(put).await.expect("written");
+            kv.put(put).await.unwrap();
         }
         let range = pb::RangeRequest {
             key: "big".into(),
             range_end: "bih".into(),
             ..pb::RangeRequest::default()
         };
-        let response = kv.range(range).await.expect("read").into_inner();
+        let response = kv.range(range).await.unwrap().into_inner();
         assert_eq!(response.kvs.len(), 8);
         assert!(response.kvs.iter().all(|kv| kv.value == value));
     }
@@ -296,15 +292,13 @@ async fn stalled_handshakes_do_not_block_other_clients() {
     for number in 0..200 {
         let mut stream = TcpStream::connect(member.client_address()).await.unwrap();
         if number % 2 == 0 {
-            // The begin of a record that never comes.
+            // Send the start of a TLS handshake record, but never the rest.
             stream.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
         }
         stalled.push(stream);
     }
-    put(&member, &client_tls(&ca, None), "k")
-        .await
-        .expect("it is served");
-    // They are given up in the end.
+    put(&member, &client_tls(&ca, None), "k").await.unwrap();
+    // The member eventually closes the stalled connections.
     let mut byte = [0];
     for stream in &mut stalled {
         let read = stream.read(&mut byte).await;
@@ -320,19 +314,16 @@ async fn auto_tls_certificate_works_and_survives_a_restart() {
     member = member.with(&["--advertise-client-urls", &url]);
     member.start();
     let cert_path = member.data_dir().join("fixtures/client/cert.pem");
-    let before = std::fs::read(&cert_path).expect("it was made");
+    let before = std::fs::read(&cert_path).unwrap();
     let info = TlsInfo {
-        trusted_ca_file: cert_path.to_str().expect("it is text").to_owned(),
+        trusted_ca_file: cert_path.to_str().unwrap().to_owned(),
         ..TlsInfo::default()
     };
-    put(&member, &info, "k").await.expect("it is believed");
+    put(&member, &info, "k").await.unwrap();
     member.kill();
     member.start();
-    assert_eq!(
-        before,
-        std::fs::read(&cert_path).expect("it is still there")
-    );
-    put(&member, &info, "k").await.expect("it is the same");
+    assert_eq!(before, std::fs::read(&cert_path).unwrap());
+    put(&member, &info, "k").await.unwrap();
 }
 
 #[tokio::test]
@@ -405,15 +396,11 @@ async fn certificate_common_name_authenticates_a_user() {
     }
     ca.issue("nameless", "", &["localhost"]);
     let tls_for = |name| client_tls(&ca, Some(name));
-    let root = channel(&member, &tls_for("root")).await.expect("let in");
-    set_up_users(root).await.expect("auth is not enabled yet");
+    let root = channel(&member, &tls_for("root")).await.unwrap();
+    set_up_users(root).await.unwrap();
 
-    put(&member, &tls_for("root"), "x")
-        .await
-        .expect("root may all");
-    put(&member, &tls_for("alice"), "k")
-        .await
-        .expect("alice may");
+    put(&member, &tls_for("root"), "x").await.unwrap();
+    put(&member, &tls_for("alice"), "k").await.unwrap();
     let rejected = put(&member, &tls_for("alice"), "x").await.unwrap_err();
     assert_eq!(rejected.code(), Code::PermissionDenied, "{rejected:?}");
     let rejected = put(&member, &tls_for("nobody"), "k").await.unwrap_err();
@@ -421,26 +408,27 @@ async fn certificate_common_name_authenticates_a_user() {
     let rejected = put(&member, &tls_for("nameless"), "k").await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
-    // A token is worth more than the certificate; what came through a gateway has no certificate.
-    let alice = channel(&member, &tls_for("alice")).await.expect("let in");
+    // A token takes precedence over the certificate. Requests that come through the JSON gateway
+    // are never authenticated by certificate.
+    let alice = channel(&member, &tls_for("alice")).await.unwrap();
     let login = pb::AuthenticateRequest {
         name: "root".into(),
         password: "p".into(),
     };
     let mut auth = AuthClient::new(alice.clone());
-    let token = auth.authenticate(login).await.expect("it is right");
+    let token = auth.authenticate(login).await.unwrap();
     let mut kv = KvClient::new(alice);
     let mut request = Request::new(put_request("x", Vec::new()));
-    let token = token.into_inner().token.parse().expect("it is ASCII");
+    let token = token.into_inner().token.parse().unwrap();
     request.metadata_mut().insert("token", token);
-    kv.put(request).await.expect("root may all");
+    kv.put(request).await.unwrap();
     let mut request = Request::new(put_request("k", Vec::new()));
-    let accept = "application/json".parse().expect("it is ASCII");
+    let accept = "application/json".parse().unwrap();
     request.metadata_mut().insert("grpcgateway-accept", accept);
     let rejected = kv.put(request).await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
-    let mut stream = connect(&member, &tls_for("alice")).await.expect("let in");
+    let mut stream = connect(&member, &tls_for("alice")).await.unwrap();
     let response = http_request(&mut stream, "POST /v3/kv/put", r#"{"key":"aw=="}"#).await;
     assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     let expected_message = "CommonName of client sending a request against gateway will be ignored and not used as expected";

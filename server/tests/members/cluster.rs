@@ -1,4 +1,4 @@
-//! Members together: they start, one of them leads, others join.
+//! Test helpers that start a cluster, find its leader and add members.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::support::Member;
 
-/// What passes when links are five seconds old.
+/// Transient error, returned until the peer connections have been up for five seconds.
 pub(crate) const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
 pub(crate) fn start(members: &mut [Member]) {
@@ -31,45 +31,44 @@ pub(crate) async fn has(member: &Member, key: &str, serializable: bool) -> bool 
         .await
         .range(range)
         .await
-        .expect("there is a leader")
+        .unwrap()
         .into_inner()
         .count
         == 1
 }
 
-/// The index of the leader, once one member knows it.
+/// Returns the index in `members` of the leader, as reported by the first member.
 pub(crate) async fn leader(members: &[Member]) -> usize {
     let status = members[0]
         .maintenance()
         .await
         .status(pb::StatusRequest {})
         .await
-        .expect("it is local")
+        .unwrap()
         .into_inner();
     let list = members[0]
         .membership()
         .await
         .member_list(pb::MemberListRequest { linearizable: true })
         .await;
-    let list = list.expect("there is a leader").into_inner().members;
+    let list = list.unwrap().into_inner().members;
     let leader = list
         .iter()
         .find(|member| member.id == status.leader)
-        .expect("a member leads");
-    leader.name[1..]
-        .parse()
-        .expect("members are called m0, m1, m2")
+        .unwrap();
+    leader.name[1..].parse().unwrap()
 }
 
-/// How long a refusal that passes by itself may last.
+/// Maximum time to retry a request that fails with a transient error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Tries something until it is no longer refused for a reason that passes by itself.
+/// Retries `attempt` while it fails with `transient_error`. Panics on an unexpected error or a
+/// timeout.
 pub(crate) async fn until_taken<T>(
     transient_error: &str,
     attempt: impl AsyncFn() -> Result<T, Status>,
 ) -> T {
-    // A learner that was just promoted may not have heard of it.
+    // A newly promoted member may still consider itself a learner, so retry that error too.
     let retryable = [transient_error, "etcdserver: rpc not supported for learner"];
     let mut attempts = tokio::time::interval(Duration::from_millis(50));
     let accepted = tokio::time::timeout(RETRY_TIMEOUT, async {
@@ -83,11 +82,11 @@ pub(crate) async fn until_taken<T>(
     });
     accepted
         .await
-        .unwrap_or_else(|_| panic!("still refused: {transient_error}"))
+        .unwrap_or_else(|_| panic!("still rejected with: {transient_error}"))
 }
 
-/// Adds a member that will start then; gives its id. Links that are younger than five seconds do not count, so that the
-/// first tries may be refused.
+/// Adds `joining` to the cluster, without starting it, and returns its member ID. Retries while the
+/// cluster is unhealthy, which lasts until its peer connections are five seconds old.
 pub(crate) async fn add(running: &Member, joining: &Member, is_learner: bool) -> u64 {
     let request = pb::MemberAddRequest {
         peer_urls: vec![joining.peer_url.clone()],
@@ -97,5 +96,5 @@ pub(crate) async fn add(running: &Member, joining: &Member, is_learner: bool) ->
         running.membership().await.member_add(request.clone()).await
     });
     let added = added.await.into_inner();
-    added.member.expect("it was added").id
+    added.member.unwrap().id
 }

@@ -1,4 +1,4 @@
-//! The Lock and Election services.
+//! Tests of the Lock and Election services.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tonic::{Code, Response, Status};
 
 use crate::support::Member;
 
-/// Nothing here takes this long unless it is stuck.
+/// Timeout that only a stuck test reaches.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn locks(member: &Member) -> LockClient<Channel> {
@@ -26,7 +26,7 @@ async fn elections(member: &Member) -> ElectionClient<Channel> {
 async fn grant(member: &Member, id: i64) {
     let grant = pb::LeaseGrantRequest { ttl: 600, id };
     let granted = member.lease().await.lease_grant(grant).await;
-    granted.expect("it is legal");
+    granted.unwrap();
 }
 
 fn lock(lease: i64) -> v3lockpb::LockRequest {
@@ -40,7 +40,7 @@ fn unlock(key: &'static str) -> v3lockpb::UnlockRequest {
     v3lockpb::UnlockRequest { key: key.into() }
 }
 
-/// Asks for the lock in the background, and returns when the call has its place in the queue.
+/// Starts a `Lock` call in a background task, and returns once the call is queued for the lock.
 async fn spawn_lock_waiter(
     member: &Member,
     lease: i64,
@@ -51,7 +51,7 @@ async fn spawn_lock_waiter(
     waiting
 }
 
-/// Waits until a key exists, or does not.
+/// Waits until `key` exists or, if `expected` is false, until it is absent.
 async fn wait_for_key(member: &Member, key: &str, expected: bool) {
     let mut kv = member.kv().await;
     let mut polls = tokio::time::interval(Duration::from_millis(5));
@@ -61,7 +61,7 @@ async fn wait_for_key(member: &Member, key: &str, expected: bool) {
                 key: Bytes::from(key.to_owned()),
                 ..Default::default()
             };
-            let found = kv.range(range).await.expect("it is legal").into_inner();
+            let found = kv.range(range).await.unwrap().into_inner();
             if (found.count == 1) == expected {
                 return;
             }
@@ -70,12 +70,13 @@ async fn wait_for_key(member: &Member, key: &str, expected: bool) {
     });
     waited
         .await
-        .unwrap_or_else(|_| panic!("{key} exists: not {expected}"));
+        .unwrap_or_else(|_| panic!("timed out waiting for {key} to have exists={expected}"));
 }
 
-/// The text of a refusal; its code is always the same.
+/// Returns the message of a failed call. Asserts the code `Unknown`, which all of these errors
+/// have.
 fn error_message<T: std::fmt::Debug>(rejected: Result<T, Status>) -> String {
-    let rejected = rejected.expect_err("it is refused");
+    let rejected = rejected.unwrap_err();
     assert_eq!(rejected.code(), Code::Unknown, "{rejected:?}");
     rejected.message().to_owned()
 }
@@ -87,10 +88,10 @@ async fn lock_is_granted_in_fifo_order() {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
-    let held = held.expect("nobody else wants it").into_inner();
+    let held = held.unwrap().into_inner();
     assert_eq!(held.key, "L/a");
     let again = locks(&member).await.lock(lock(10)).await;
-    let again = again.expect("it is held").into_inner();
+    let again = again.unwrap().into_inner();
     assert_eq!(
         (again.key, again.header.map(|header| header.revision)),
         (held.key, Some(2))
@@ -99,16 +100,16 @@ async fn lock_is_granted_in_fifo_order() {
     let second = spawn_lock_waiter(&member, 11).await;
     let third = spawn_lock_waiter(&member, 12).await;
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.expect("it is legal");
-    let held = second.await.unwrap().expect("it is its turn").into_inner();
+    unlocked.unwrap();
+    let held = second.await.unwrap().unwrap().into_inner();
     assert_eq!(held.key, "L/b");
     assert!(!third.is_finished(), "one holder at a time");
 
-    // A lease that ends gives the lock up.
+    // Revoking the holder's lease releases the lock.
     let revoke = pb::LeaseRevokeRequest { id: 11 };
     let revoked = member.lease().await.lease_revoke(revoke).await;
-    revoked.expect("it is legal");
-    let held = third.await.unwrap().expect("it is its turn").into_inner();
+    revoked.unwrap();
+    let held = third.await.unwrap().unwrap().into_inner();
     assert_eq!(held.key, "L/c");
 }
 
@@ -119,24 +120,24 @@ async fn canceled_lock_call_leaves_the_queue() {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
-    held.expect("nobody else wants it");
+    held.unwrap();
     let canceled = spawn_lock_waiter(&member, 11).await;
     let waiter = spawn_lock_waiter(&member, 12).await;
     canceled.abort();
     wait_for_key(&member, "L/b", false).await;
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.expect("it is legal");
-    waiter.await.unwrap().expect("nobody is before it");
+    unlocked.unwrap();
+    waiter.await.unwrap().unwrap();
 }
 
-/// How long the member's log is.
+/// Returns the Raft index from the member's status.
 async fn raft_index(member: &Member) -> u64 {
     let mut maintenance = member.maintenance().await;
     let status = maintenance.status(pb::StatusRequest {}).await;
-    status.expect("it is legal").into_inner().raft_index
+    status.unwrap().into_inner().raft_index
 }
 
-/// Waits until something holds of the one key's version, or of the member's log.
+/// Waits until `condition` holds for the version of `key` and the member's Raft index.
 async fn wait_until(member: &Member, key: &'static str, condition: impl Fn(i64, u64) -> bool) {
     let mut polls = tokio::time::interval(Duration::from_millis(5));
     let waited = tokio::time::timeout(TIMEOUT, async {
@@ -145,7 +146,7 @@ async fn wait_until(member: &Member, key: &'static str, condition: impl Fn(i64, 
                 key: key.into(),
                 ..Default::default()
             };
-            let found = member.kv().await.range(range).await.expect("it is legal");
+            let found = member.kv().await.range(range).await.unwrap();
             let version = found.into_inner().kvs.first().map_or(0, |kv| kv.version);
             if condition(version, raft_index(member).await) {
                 return;
@@ -153,7 +154,7 @@ async fn wait_until(member: &Member, key: &'static str, condition: impl Fn(i64, 
             polls.tick().await;
         }
     });
-    waited.await.expect("it comes");
+    waited.await.unwrap();
 }
 
 #[tokio::test]
@@ -163,7 +164,7 @@ async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
-    held.expect("nobody else wants it");
+    held.unwrap();
     let first = spawn_lock_waiter(&member, 11).await;
     let mut client = locks(&member).await;
     let again = tokio::spawn(async move { client.lock(lock(11)).await });
@@ -171,11 +172,11 @@ async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
     let other = spawn_lock_waiter(&member, 12).await;
     let index = raft_index(&member).await;
     first.abort();
-    // The call that was given up says so through the log.
+    // The canceled call cleans up through a Raft proposal. Wait for that entry.
     wait_until(&member, "L/b", |_, now| now > index).await;
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.expect("it is legal");
-    let held = again.await.unwrap().expect("it is its turn").into_inner();
+    unlocked.unwrap();
+    let held = again.await.unwrap().unwrap().into_inner();
     assert_eq!(held.key, "L/b");
     assert!(!other.is_finished(), "one holder at a time");
 }
@@ -195,26 +196,26 @@ async fn lock_errors_match_etcd() {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
-    held.expect("nobody else wants it");
+    held.unwrap();
     let waiting = spawn_lock_waiter(&member, 11).await;
     let revoke = pb::LeaseRevokeRequest { id: 11 };
     let revoked = member.lease().await.lease_revoke(revoke).await;
-    revoked.expect("it is legal");
+    revoked.unwrap();
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.expect("it is legal");
+    unlocked.unwrap();
     assert_eq!(
         error_message(waiting.await.unwrap()),
         "mutex: session is expired"
     );
 
-    // Without a lease the caller gets one.
+    // A `Lock` call without a lease gets a newly granted lease.
     let held = locks(&member).await.lock(lock(0)).await;
-    let held = held.expect("nobody else wants it").into_inner();
+    let held = held.unwrap().into_inner();
     let range = pb::RangeRequest {
         key: held.key,
         ..Default::default()
     };
-    let found = member.kv().await.range(range).await.expect("it is legal");
+    let found = member.kv().await.range(range).await.unwrap();
     assert_ne!(found.into_inner().kvs[0].lease, 0);
 }
 
@@ -242,19 +243,16 @@ async fn election_has_one_observable_leader() {
         "election: no leader"
     );
     let observed = elections(&member).await.observe(election()).await;
-    let mut observed = observed.expect("it is legal").into_inner();
+    let mut observed = observed.unwrap().into_inner();
 
     let won = client.campaign(campaign(10, "one")).await;
-    let leader = won.expect("nobody else is there").into_inner().leader;
-    let leader = leader.expect("the place that leads");
+    let leader = won.unwrap().into_inner().leader;
+    let leader = leader.unwrap();
     assert_eq!((&*leader.key, leader.lease), (&b"E/a"[..], 10));
     let next_value = async |observed: &mut tonic::Streaming<epb::LeaderResponse>| {
         let next = tokio::time::timeout(TIMEOUT, observed.message());
-        let response = next.await.expect("within patience").expect("it goes on");
-        response
-            .and_then(|response| response.kv)
-            .expect("a leader")
-            .value
+        let response = next.await.unwrap().unwrap();
+        response.and_then(|response| response.kv).unwrap().value
     };
     assert_eq!(next_value(&mut observed).await, "one");
 
@@ -265,16 +263,12 @@ async fn election_has_one_observable_leader() {
         leader: Some(leader.clone()),
         value: "one, still".into(),
     };
-    client.proclaim(proclaim).await.expect("it leads");
+    client.proclaim(proclaim).await.unwrap();
     assert_eq!(next_value(&mut observed).await, "one, still");
-    // Who campaigns again with what it has says something else.
+    // A leader that campaigns again with the same lease only updates its value.
     let again = client.campaign(campaign(10, "one, again")).await;
     assert_eq!(
-        again
-            .expect("it leads")
-            .into_inner()
-            .leader
-            .map(|leader| leader.rev),
+        again.unwrap().into_inner().leader.map(|leader| leader.rev),
         Some(leader.rev)
     );
     assert_eq!(next_value(&mut observed).await, "one, again");
@@ -282,11 +276,11 @@ async fn election_has_one_observable_leader() {
     let resign = epb::ResignRequest {
         leader: Some(leader.clone()),
     };
-    client.resign(resign).await.expect("it is legal");
-    let won = candidate.await.unwrap().expect("it is its turn");
+    client.resign(resign).await.unwrap();
+    let won = candidate.await.unwrap().unwrap();
     assert_eq!(won.into_inner().leader.map(|leader| leader.lease), Some(11));
     assert_eq!(next_value(&mut observed).await, "two");
-    let now = client.leader(election()).await.expect("there is one");
+    let now = client.leader(election()).await.unwrap();
     assert_eq!(now.into_inner().kv.map(|kv| kv.value), Some("two".into()));
 
     let proclaim = epb::ProclaimRequest {

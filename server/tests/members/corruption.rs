@@ -1,4 +1,5 @@
-//! Members whose data differ: the alarm for the one that is wrong, and the member that refuses to start.
+//! Tests of corruption detection: the periodic hash check raises the CORRUPT alarm, and the initial
+//! check stops a diverged member from starting.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -24,30 +25,29 @@ async fn put(member: &Member, key: &str) -> Result<(), tonic::Status> {
     member.kv().await.put(put).await.map(|_| ())
 }
 
-/// Gives the newest key of a stopped member another value, in an image that is sound in itself.
+/// Changes the newest value in a stopped member's checkpoint. The rewritten checkpoint is
+/// well-formed, so only a comparison with peers can detect the change.
 fn corrupt_newest_value(member: &Member) {
-    let mut disk = MmapDisk::open(member.data_dir()).expect("nobody uses it");
-    let db_file = disk.open(DATABASE).expect("it ended with a checkpoint");
-    let db_file = db_file.read().expect("readable");
-    let loaded = checkpoint::load(Bytes::copy_from_slice(&db_file)).expect("sound");
-    let mut rows: Vec<Row> = loaded.rows.map(|row| row.expect("sound")).collect();
-    let newest = rows.last_mut().expect("there are keys");
-    let mut record = KeyValue::decode(newest.key_value.clone()).expect("sound");
+    let mut disk = MmapDisk::open(member.data_dir()).unwrap();
+    let db_file = disk.open(DATABASE).unwrap();
+    let db_file = db_file.read().unwrap();
+    let loaded = checkpoint::load(Bytes::copy_from_slice(&db_file)).unwrap();
+    let mut rows: Vec<Row> = loaded.rows.map(|row| row.unwrap()).collect();
+    let newest = rows.last_mut().unwrap();
+    let mut record = KeyValue::decode(newest.key_value.clone()).unwrap();
     record.value = Bytes::from_static(b"other");
     newest.key_value = Bytes::from(record.encode_to_vec());
     let contents = loaded.contents;
     let rows = rows.into_iter().map(Ok::<_, ()>);
-    let (store, _) = Store::restore(rows, contents.scheduled_compact, contents.finished_compact)
-        .expect("its rows were a store");
-    Job::new(contents, &store.view())
-        .write(&mut disk)
-        .expect("there is room");
+    let (store, _) =
+        Store::restore(rows, contents.scheduled_compact, contents.finished_compact).unwrap();
+    Job::new(contents, &store.view()).write(&mut disk).unwrap();
 }
 
 async fn corrupt_alarms(member: &Member) -> Vec<u64> {
     let mut maintenance = member.maintenance().await;
     let response = maintenance.alarm(pb::AlarmRequest::default()).await;
-    let alarms = response.expect("alarms are listed").into_inner().alarms;
+    let alarms = response.unwrap().into_inner().alarms;
     let corrupt = alarms
         .iter()
         .filter(|it| it.alarm() == pb::AlarmType::Corrupt);
@@ -57,8 +57,8 @@ async fn corrupt_alarms(member: &Member) -> Vec<u64> {
 async fn id_of(member: &Member) -> u64 {
     let mut maintenance = member.maintenance().await;
     let status = maintenance.status(pb::StatusRequest {}).await;
-    let header = status.expect("it serves").into_inner().header;
-    header.expect("there is one").member_id
+    let header = status.unwrap().into_inner().header;
+    header.unwrap().member_id
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
     let with_periodic_check = |member: Member| member.with(&["--corrupt-check-time", "500ms"]);
     let mut members: Vec<_> = members.map(with_periodic_check).collect();
     start(&mut members);
-    put(&members[0], "key").await.expect("three members");
+    put(&members[0], "key").await.unwrap();
     let leader_index = leader(&members).await;
     let damaged = (leader_index + 1) % 3;
     let id = id_of(&members[damaged]).await;
@@ -75,12 +75,11 @@ async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
     corrupt_newest_value(&members[damaged]);
     members[damaged].start();
     members[leader_index].wait_for_log("same compact revision then hashes must match");
-    // The alarm is proposed before the line is written, so it is in the log before whatever is asked now.
+    // The leader proposes the alarm before it logs that line, so the alarm precedes this request in
+    // the Raft log.
     let alarms = corrupt_alarms(&members[leader_index]).await;
     assert_eq!(alarms, [id]);
-    let rejected = put(&members[leader_index], "key")
-        .await
-        .expect_err("an alarm");
+    let rejected = put(&members[leader_index], "key").await.unwrap_err();
     assert_eq!(
         (rejected.code(), rejected.message()),
         (Code::DataLoss, CORRUPT)
@@ -90,9 +89,7 @@ async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
         ..Default::default()
     };
     let read = members[leader_index].kv().await.range(range).await;
-    let read = read
-        .expect("reads pass the alarm by, as in etcd")
-        .into_inner();
+    let read = read.unwrap().into_inner();
     assert_eq!(read.kvs[0].value, "value");
 }
 
@@ -102,7 +99,7 @@ async fn diverged_member_fails_the_initial_corruption_check() {
     let gate = ["--feature-gates", "InitialCorruptCheck=true"];
     let mut members: Vec<_> = members.map(|member| member.with(&gate)).collect();
     start(&mut members);
-    put(&members[0], "key").await.expect("three members");
+    put(&members[0], "key").await.unwrap();
     let id = id_of(&members[2]).await;
     assert!(members[2].terminate().success());
     members[2].start();
@@ -116,5 +113,5 @@ async fn diverged_member_fails_the_initial_corruption_check() {
     let reason = format!("{id:x} found data inconsistency with peers");
     assert!(log.contains(&reason), "{log}");
     assert!(corrupt_alarms(&members[0]).await.is_empty());
-    put(&members[0], "key").await.expect("two of three go on");
+    put(&members[0], "key").await.unwrap();
 }

@@ -1,6 +1,6 @@
-//! The server ends calls at their `grpc-timeout`, also if the client keeps waiting.
+//! Tests that the server cancels a call at its `grpc-timeout`, even if the client keeps waiting.
 //!
-//! These tests speak HTTP directly, because tonic's client would enforce the timeout itself.
+//! These tests use HTTP directly, because tonic's client would enforce the timeout itself.
 
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
@@ -15,13 +15,13 @@ use tokio::net::TcpStream;
 
 use crate::support::{Member, Proxy};
 
-/// Only reached if a call is never ended.
+/// Timeout that is only reached if the server never cancels a call.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Starts a gRPC call whose response may have `window` unread bytes.
+/// Starts a gRPC call with an HTTP/2 flow control window of `window` bytes for the response.
 async fn start_call(
     address: &str,
     path: &str,
@@ -47,7 +47,7 @@ async fn start_call(
     response
 }
 
-/// The HTTP status and the gRPC status of a call.
+/// Makes a gRPC call and returns its HTTP status and gRPC status code.
 async fn call(address: &str, path: &str, timeout: &str, message: &impl Message) -> (u16, i32) {
     let response = start_call(address, path, timeout, message, 1 << 16).await;
     let finished = async {
@@ -55,16 +55,16 @@ async fn call(address: &str, path: &str, timeout: &str, message: &impl Message) 
         let mut headers = head.headers;
         if !headers.contains_key("grpc-status") {
             while body.data().await.is_some() {}
-            headers = body.trailers().await.unwrap().expect("a status");
+            headers = body.trailers().await.unwrap().unwrap();
         }
         let code = headers["grpc-status"].to_str().unwrap().parse().unwrap();
         (head.status.as_u16(), code)
     };
     let finished = tokio::time::timeout(TEST_TIMEOUT, finished).await;
-    finished.expect("the server ends the call")
+    finished.unwrap()
 }
 
-/// The whole HTTP response of a JSON call.
+/// Calls the JSON gateway and returns the raw HTTP response.
 fn post(member: &Member, path: &str, timeout: &str, json: &str) -> String {
     let mut stream = std::net::TcpStream::connect(member.client_address()).unwrap();
     stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
@@ -76,7 +76,7 @@ fn post(member: &Member, path: &str, timeout: &str, json: &str) -> String {
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
     let read = stream.read_to_string(&mut response);
-    read.expect("the server ends the call");
+    read.unwrap();
     response
 }
 
@@ -139,7 +139,7 @@ async fn unread_stream_is_canceled_at_its_deadline() {
     let outcome = async { response.await?.into_body().data().await.transpose() };
     let outcome = tokio::time::timeout(TEST_TIMEOUT, outcome).await;
     // On a slow machine the deadline passes before there is anything to send.
-    match outcome.expect("the server ends the call") {
+    match outcome.unwrap() {
         Err(reset) => assert_eq!(reset.reason(), Some(h2::Reason::CANCEL)),
         Ok(data) => assert_eq!(data, None),
     }

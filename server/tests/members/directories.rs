@@ -1,4 +1,5 @@
-//! `--data-dir` and `--wal-dir` as operators provide them. `ci/storage.sh` covers mount points.
+//! Tests of `--data-dir` and `--wal-dir` with the paths that operators use in practice.
+//! `ci/storage.sh` covers mount points.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -16,7 +17,7 @@ fn path_in(root: &Path, relative: &str) -> String {
     format!("{}/{relative}", root.display())
 }
 
-/// The log of a start that must fail.
+/// Launches the member, asserts that it exits with 1, and returns its log.
 fn failed_start_log(member: &mut Member) -> String {
     member.launch();
     let (status, log) = member.wait_exit();
@@ -142,7 +143,8 @@ fn two_members_cannot_share_a_wal_directory() {
 #[test]
 fn an_empty_wal_directory_does_not_hide_the_members_wal() {
     let mut member = Member::alone();
-    // Without a checkpoint, nothing but the WAL shows that this member has run.
+    // Kill the member so that it writes no checkpoint. Only the WAL then shows that it has run
+    // before.
     member.kill();
     let wal = tempfile::tempdir().unwrap();
     let log = failed_start_log(&mut member.with(&["--wal-dir", wal.path().to_str().unwrap()]));

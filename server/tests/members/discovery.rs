@@ -1,4 +1,5 @@
-//! Members that find each other by a token, in a cluster that runs already.
+//! Tests of v3 discovery, in which new members find each other through a token in an existing
+//! cluster.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -22,7 +23,7 @@ async fn write(service: &Member, key: String, value: &str) {
         value: value.to_owned().into(),
         ..Default::default()
     };
-    service.kv().await.put(request).await.expect("it serves");
+    service.kv().await.put(request).await.unwrap();
 }
 
 fn failed_start_log(mut member: Member) -> String {
@@ -39,7 +40,8 @@ async fn members_bootstrap_through_a_token_until_the_cluster_is_full() {
     let mut members: Vec<_> = (0..3)
         .map(|number| Member::discovering(&service, number, "t1"))
         .collect();
-    // One that has to wait for the others can be told to end, and comes back as the same member.
+    // A member that is waiting for its peers exits on SIGTERM, and keeps its identity when
+    // restarted.
     members[1].launch();
     members[1].wait_for_log("waiting for peers from discovery service");
     assert!(members[1].terminate().success());
@@ -55,7 +57,7 @@ async fn members_bootstrap_through_a_token_until_the_cluster_is_full() {
     assert!(late.contains("failed to join discovery cluster (discovery: cluster is full)"));
     assert!(late.contains("do not reuse discovery token"), "{late}");
 
-    // Who has data needs the service no more.
+    // A member with existing data restarts without the discovery service.
     drop(service);
     members[2].kill();
     members[2].start();
@@ -90,7 +92,8 @@ async fn misconfigured_token_is_rejected_with_etcd_errors() {
     assert!(log.contains("has duplicate url"), "{log}");
 }
 
-/// A service with certificates; whoever asks by TLS must show one. The second is where it does so.
+/// Starts a discovery service with an additional TLS listener that requires client certificates.
+/// Returns the service and that listener's address.
 fn tls_service(ca: &Authority) -> (Member, String) {
     ca.issue("service", "", &["localhost", "127.0.0.1"]);
     let member = Member::cluster(1).remove(0);
@@ -139,7 +142,8 @@ async fn discovery_works_over_mutual_tls() {
         put(&member, "key").await;
     }
 
-    // Whom nobody vouches for is not asked, and who shows no certificate gets no answer.
+    // Discovery keeps retrying if the member does not trust the service's certificate, or has no
+    // client certificate.
     set_cluster_size(&service, "t", "1").await;
     for flags in [
         &client_cert[..],

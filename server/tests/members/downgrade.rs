@@ -1,4 +1,5 @@
-//! A cluster on its way to the version before, and back.
+//! Tests of the `Downgrade` RPC: validating, enabling and canceling a downgrade to the previous
+//! minor version.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -23,10 +24,10 @@ async fn downgrade(
 async fn status(member: &Member) -> pb::StatusResponse {
     let mut maintenance = member.maintenance().await;
     let status = maintenance.status(pb::StatusRequest {}).await;
-    status.expect("it serves").into_inner()
+    status.unwrap().into_inner()
 }
 
-/// Waits for the log's word of a cluster version, which comes after `seen` other ones.
+/// Polls the member's status until it reports the storage version `version`.
 async fn wait_for_storage_version(member: &Member, version: &str) {
     loop {
         if status(member).await.storage_version == version {
@@ -67,9 +68,7 @@ async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
         ),
     ] {
         for action in [Validate, Enable] {
-            let rejected = downgrade(&members[1], action, version)
-                .await
-                .expect_err("no target");
+            let rejected = downgrade(&members[1], action, version).await.unwrap_err();
             assert_eq!(
                 (rejected.code(), rejected.message()),
                 (code, expected_message),
@@ -77,26 +76,17 @@ async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
             );
         }
     }
-    // etcd says so as well, whether or not there was anything to cancel.
+    // As in etcd, `Cancel` succeeds even if no downgrade is in progress.
+    assert_eq!(downgrade(&members[0], Cancel, "").await.unwrap(), "3.7");
     assert_eq!(
-        downgrade(&members[0], Cancel, "")
-            .await
-            .expect("it is admin's"),
+        downgrade(&members[0], Validate, "3.6").await.unwrap(),
         "3.7"
     );
-    assert_eq!(
-        downgrade(&members[0], Validate, "3.6")
-            .await
-            .expect("one down"),
-        "3.7"
-    );
-    downgrade(&members[1], Enable, "3.6.0")
-        .await
-        .expect("one down");
+    downgrade(&members[1], Enable, "3.6.0").await.unwrap();
     let rejected = downgrade(&members[2], Validate, "3.5.0").await;
     assert!(
         rejected.is_err(),
-        "whichever version the cluster has by now"
+        "the request fails whether or not the cluster version has changed yet"
     );
     for member in &members {
         member.wait_for_log("The server is ready to downgrade");
@@ -108,25 +98,17 @@ async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
         };
         assert_eq!(status.downgrade_info, Some(expected));
     }
-    let rejected = downgrade(&members[2], Enable, "3.5.0")
-        .await
-        .expect_err("one is under way");
+    let rejected = downgrade(&members[2], Enable, "3.5.0").await.unwrap_err();
     assert_eq!(
         rejected.message(),
         "etcdserver: cluster has a downgrade job in progress"
     );
 
-    // It is kept.
+    // The downgrade state survives a restart.
     assert!(members[2].terminate().success());
     members[2].start();
-    assert!(
-        status(&members[2])
-            .await
-            .downgrade_info
-            .expect("always")
-            .enabled
-    );
-    downgrade(&members[2], Cancel, "").await.expect("it ends");
+    assert!(status(&members[2]).await.downgrade_info.unwrap().enabled);
+    downgrade(&members[2], Cancel, "").await.unwrap();
     for member in &members {
         wait_for_storage_version(member, "3.7.0").await;
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Long values that do not compress, which a member reads from its files.
+//! Tests that a member serves large, incompressible values from its memory-mapped files.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::support::Member;
 
-/// More than a segment of the log holds, which is more than stays in memory.
+/// Number of values to write. Together they exceed one WAL segment, which is more than a member
+/// keeps on the heap.
 const VALUES: u64 = 70;
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -28,12 +29,12 @@ async fn incompressible_values_are_served_from_mapped_files() {
             value: value_of(number).into(),
             ..Default::default()
         };
-        kv.put(put).await.expect("it is legal");
+        kv.put(put).await.unwrap();
     }
-    // A single member that was never started before has no other reason to.
+    // A single member on its first start maps these files only to back values.
     let maps = format!("/proc/{}/maps", member.process_id());
     let is_mapped = || {
-        let maps = std::fs::read_to_string(&maps).expect("it runs");
+        let maps = std::fs::read_to_string(&maps).unwrap();
         maps.contains("/member/wal/") || maps.contains("/member/snap/db")
     };
     let mut polls = tokio::time::interval(Duration::from_millis(20));
@@ -43,13 +44,13 @@ async fn incompressible_values_are_served_from_mapped_files() {
         }
     };
     let mapped = tokio::time::timeout(TIMEOUT, mapped).await;
-    mapped.expect("no file lends a value");
+    mapped.unwrap();
     for number in (0..VALUES).step_by(10) {
         let get = pb::RangeRequest {
             key: number.to_string().into(),
             ..Default::default()
         };
-        let found = kv.range(get).await.expect("it is legal").into_inner();
+        let found = kv.range(get).await.unwrap().into_inner();
         assert!(found.kvs[0].value == value_of(number), "value {number}");
     }
 }

@@ -1,4 +1,4 @@
-//! Connections cannot use up the file descriptors of a member or a proxy.
+//! Tests that connections cannot exhaust the file descriptors of a member or a proxy.
 
 use std::net::TcpStream;
 
@@ -13,10 +13,10 @@ use crate::support::{Member, free_port, quorate_after};
 const OK: &str = "HTTP/1.1 200 OK";
 const FILE_LIMIT: &str = "ulimit -n 200";
 
-/// Opens more idle connections than [`LIMIT`] allows.
+/// Opens more idle connections than [`FILE_LIMIT`] allows.
 fn flood(address: &str) -> Vec<TcpStream> {
     quorate_daemon::open_files::raise_limit();
-    let connect = |_| TcpStream::connect(address).expect("the backlog has room");
+    let connect = |_| TcpStream::connect(address).unwrap();
     (0..220).map(connect).collect()
 }
 
@@ -24,7 +24,7 @@ fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
 }
 
-/// A proxy in front of `member` that is killed on drop.
+/// A proxy process and its listen address. The process is killed on drop.
 struct Proxy(Process, String);
 
 impl Proxy {
@@ -97,7 +97,7 @@ async fn idle_connections_do_not_block_other_listeners_or_checkpoints() {
         member.wait_for_log("reached the limit on peer connections");
         member.wait_for_log("reached the limit on metrics connections");
         let checkpoint = maintenance.defragment(pb::DefragmentRequest {}).await;
-        checkpoint.expect("the reserve is free");
+        checkpoint.unwrap();
 
         drop((clients, others));
         assert_eq!(get(&metrics, "/livez").0, OK);
@@ -128,7 +128,7 @@ async fn forwarded_requests_do_not_fill_the_peer_port_of_the_leader() {
     let follower = members[1 - leader(&members).await].lease().await;
     let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
     let requests = (0..600).map(|_| async { follower.clone().lease_time_to_live(request).await });
-    try_join_all(requests).await.expect("the leader responds");
+    try_join_all(requests).await.unwrap();
     for member in &members {
         assert!(!member.has_logged("reached the limit on peer connections"));
     }

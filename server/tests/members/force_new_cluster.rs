@@ -1,4 +1,5 @@
-//! A cluster that is lost but for one member, which goes on with all data.
+//! Tests of disaster recovery with `--force-new-cluster`: a sole surviving member continues with
+//! all data.
 
 use crate::cluster::{add, has, start};
 use crate::membership_changes::{member_ids, put};
@@ -16,7 +17,7 @@ async fn sole_survivor_keeps_its_data_and_grows_to_three_members() {
     for member in &mut members {
         member.kill();
     }
-    let mut survivor = members.pop().expect("three").with(&[FLAG]);
+    let mut survivor = members.pop().unwrap().with(&[FLAG]);
     drop(members);
     survivor.start();
     assert_eq!(member_ids(&survivor).await.len(), 1);
@@ -28,7 +29,8 @@ async fn sole_survivor_keeps_its_data_and_grows_to_three_members() {
     }
     put(&survivor, "alone").await;
 
-    // A second time it changes nothing, and without the flag the member is like any other.
+    // A second start with the flag changes nothing, and the member also restarts normally without
+    // the flag.
     survivor.kill();
     survivor.start();
     assert!(has(&survivor, "alone", false).await);
@@ -36,7 +38,7 @@ async fn sole_survivor_keeps_its_data_and_grows_to_three_members() {
     survivor.drop_argument(FLAG);
     survivor.start();
     let [survivor_id] = member_ids(&survivor).await[..] else {
-        panic!("it is alone");
+        panic!("expected exactly one member");
     };
 
     let mut members = vec![survivor];

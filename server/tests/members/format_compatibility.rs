@@ -1,8 +1,8 @@
-//! What earlier releases stored opens whole.
+//! Backward compatibility test: data written by earlier releases must load completely.
 //!
-//! `tests/data/release-1` is the data directory of a member of the first release (format version 1: etcd 3.7's own
-//! files) that was killed: a checkpoint, and a log that goes on behind it. The numbers below are what that member
-//! answered just before.
+//! `tests/data/release-1` is the data directory of a killed member of the first release (format
+//! version 1, which is etcd 3.7's file format). It has a checkpoint and a WAL with later entries.
+//! The expected values are that member's responses just before it was killed.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -31,13 +31,12 @@ const LEASE: i64 = 0x13b0_a296_ca26_0c4b;
 fn unpack(data_dir: &Path) {
     for (name, compressed) in FILES {
         let path = data_dir.join("member").join(name);
-        std::fs::create_dir_all(path.parent().expect("it is in a directory"))
-            .expect("it can be made");
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         let mut content = Vec::new();
         flate2::read::GzDecoder::new(compressed)
             .read_to_end(&mut content)
-            .expect("it is whole");
-        std::fs::write(path, content).expect("there is room");
+            .unwrap();
+        std::fs::write(path, content).unwrap();
     }
 }
 
@@ -47,8 +46,8 @@ async fn range(
     request: pb::RangeRequest,
 ) -> Vec<(String, String, i64)> {
     let response = member.kv().await.range(with_token(token, request)).await;
-    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("it is text");
-    let kvs = response.expect("root may read all").into_inner().kvs;
+    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
+    let kvs = response.unwrap().into_inner().kvs;
     kvs.iter()
         .map(|kv| (text(&kv.key), text(&kv.value), kv.lease))
         .collect()
@@ -64,9 +63,7 @@ async fn data_directory_of_the_first_release_loads_completely() {
     unpack(&member.data_dir());
     member.start();
     for _ in 0..2 {
-        let root = login(&member, "root", "secret")
-            .await
-            .expect("root is known");
+        let root = login(&member, "root", "secret").await.unwrap();
 
         let all = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
@@ -93,7 +90,7 @@ async fn data_directory_of_the_first_release_loads_completely() {
             .await
             .hash_kv(with_token(&root, hash))
             .await;
-        let hash = hash.expect("root may ask").into_inner();
+        let hash = hash.unwrap().into_inner();
         assert_eq!((hash.hash, hash.compact_revision), (2_875_662_828, 5));
 
         let lease = pb::LeaseTimeToLiveRequest {
@@ -105,36 +102,28 @@ async fn data_directory_of_the_first_release_loads_completely() {
             .await
             .lease_time_to_live(with_token(&root, lease))
             .await;
-        let lease = lease.expect("it lives").into_inner();
+        let lease = lease.unwrap().into_inner();
         assert_eq!((lease.granted_ttl, lease.keys.len()), (1_000_000_000, 2));
 
         let mut auth = AuthClient::new(member.channel().await);
         let users = auth
             .user_list(with_token(&root, pb::AuthUserListRequest {}))
             .await;
-        assert_eq!(
-            users.expect("root may ask").into_inner().users,
-            ["ada", "root"]
-        );
+        assert_eq!(users.unwrap().into_inner().users, ["ada", "root"]);
         let role = pb::AuthRoleGetRequest {
             role: "gardener".into(),
         };
-        let role = auth
-            .role_get(with_token(&root, role))
-            .await
-            .expect("it is there");
+        let role = auth.role_get(with_token(&root, role)).await.unwrap();
         let [permission] = &role.get_ref().perm[..] else {
-            panic!("one was granted: {role:?}");
+            panic!("expected exactly one permission: {role:?}");
         };
         assert_eq!(
             (&permission.key[..], &permission.range_end[..]),
             (&b"fruit/"[..], &b"fruit0"[..])
         );
-        login(&member, "ada", "lovelace")
-            .await
-            .expect("her password is kept");
+        login(&member, "ada", "lovelace").await.unwrap();
 
-        // What this release writes of it is as whole.
+        // Restart, so that the second iteration checks the files as rewritten by this release.
         assert!(member.terminate().success());
         member.start();
     }

@@ -1,4 +1,4 @@
-//! `quorate gateway start` between real clients and real members.
+//! End-to-end tests of the TCP gateway, `quorate gateway start`.
 
 use std::net::Ipv4Addr;
 
@@ -13,15 +13,15 @@ use crate::support::{Member, Proxy};
 
 const READY: &str = "ready to proxy client requests";
 
-/// The member that answers on a new connection, by its id.
+/// Opens a new connection through `gateway` and returns the ID of the member that responds.
 async fn responding_member_id(gateway: &Proxy) -> u64 {
     let range = pb::RangeRequest {
         key: "k".into(),
         ..pb::RangeRequest::default()
     };
     let result = KvClient::new(gateway.channel().await).range(range).await;
-    let header = result.expect("it is carried").into_inner().header;
-    header.expect("there is one").member_id
+    let header = result.unwrap().into_inner().header;
+    header.unwrap().member_id
 }
 
 #[tokio::test]
@@ -43,10 +43,8 @@ async fn unreachable_endpoint_is_deactivated_until_it_recovers() {
     let endpoints = format!("127.0.0.1:{},{}", free_port(), member.client_address());
     let flags = ["--endpoints", &endpoints, "--retry-delay", "100ms"];
     let gateway = Proxy::start("gateway", &flags, READY);
-    // Nobody is there: a client is let go without a word.
-    let mut client = TcpStream::connect(gateway.address())
-        .await
-        .expect("it listens");
+    // No endpoint is up yet, so the gateway closes the connection without sending anything.
+    let mut client = TcpStream::connect(gateway.address()).await.unwrap();
     let received = client.read(&mut [0; 1]).await;
     assert!(matches!(received, Ok(0) | Err(_)), "{received:?}");
     gateway.wait_for_log("deactivated endpoint");
@@ -57,19 +55,19 @@ async fn unreachable_endpoint_is_deactivated_until_it_recovers() {
     assert_eq!(
         responding_member_id(&gateway).await,
         first,
-        "the other one is still away"
+        "the other endpoint is still down"
     );
 }
 
 #[tokio::test]
 async fn endpoints_are_discovered_through_dns_srv() {
-    if !in_own_network("gateway::dns_lists_the_members") {
+    if !in_own_network("gateway::endpoints_are_discovered_through_dns_srv") {
         return;
     }
     let member = Member::alone();
     let address = member.client_address();
-    let (_, port) = address.rsplit_once(':').expect("it has a port");
-    let port = port.parse().expect("a port");
+    let (_, port) = address.rsplit_once(':').unwrap();
+    let port = port.parse().unwrap();
     Zone::default()
         .service(
             "_etcd-client._tcp.cluster.test.",
@@ -85,7 +83,8 @@ async fn endpoints_are_discovered_through_dns_srv() {
     let member_id = responding_member_id(&gateway).await;
     let proxy = Proxy::start("grpc-proxy", &insecure_flags, "started gRPC proxy");
     assert_eq!(responding_member_id(&proxy).await, member_id);
-    // What is not secure is not used: the default endpoint counts.
+    // Without `--insecure-discovery`, the gateway ignores plaintext endpoints and falls back to the
+    // default endpoint.
     let secure_gateway = Proxy::start("gateway", &by_dns, READY);
     secure_gateway.wait_for_log("is insecure");
     secure_gateway.wait_for_log("127.0.0.1:2379");

@@ -1,4 +1,4 @@
-//! `quorate grpc-proxy start` between real clients and real members.
+//! End-to-end tests of the gRPC proxy, `quorate grpc-proxy start`.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::ports::free_port;
 use crate::support::{Member, Proxy};
 
 const READY: &str = "started gRPC proxy";
-/// Longer than anything takes on a busy machine.
+/// Generous timeout that no operation should reach, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn proxy(member: &Member, flags: &[&str]) -> Proxy {
@@ -52,11 +52,11 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     }
 }
 
-/// The keys and values of a range.
+/// Sends a range request and returns the key-value pairs as strings.
 async fn read(channel: Channel, request: pb::RangeRequest) -> Vec<(String, String)> {
     let result = KvClient::new(channel).range(request).await;
-    let kvs = result.expect("it is answered").into_inner().kvs;
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("it is text");
+    let kvs = result.unwrap().into_inner().kvs;
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     kvs.iter()
         .map(|kv| (text(&kv.key), text(&kv.value)))
         .collect()
@@ -64,11 +64,11 @@ async fn read(channel: Channel, request: pb::RangeRequest) -> Vec<(String, Strin
 
 async fn write(channel: Channel, key: &str, value: &str) -> i64 {
     let result = KvClient::new(channel).put(put(key, value)).await;
-    let header = result.expect("it is written").into_inner().header;
-    header.expect("there is one").revision
+    let header = result.unwrap().into_inner().header;
+    header.unwrap().revision
 }
 
-/// One watcher on a stream of its own, created.
+/// A single watch on its own gRPC stream.
 struct Watcher {
     /// Keeps the stream open.
     _requests: mpsc::Sender<pb::WatchRequest>,
@@ -82,7 +82,7 @@ impl Watcher {
         watcher
     }
 
-    /// One that may be refused, and what it is told first.
+    /// Requests a watch, and returns it with the first response, which may be a rejection.
     async fn request(
         channel: Channel,
         key: &str,
@@ -97,13 +97,13 @@ impl Watcher {
         let create = pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        requests.send(create).await.expect("there is room");
+        requests.send(create).await.unwrap();
         let opened = WatchClient::new(channel)
             .watch(ReceiverStream::new(body))
             .await;
         let mut watcher = Self {
             _requests: requests,
-            responses: opened.expect("it is opened").into_inner(),
+            responses: opened.unwrap().into_inner(),
         };
         let created = watcher.next().await;
         (watcher, created)
@@ -111,41 +111,33 @@ impl Watcher {
 
     async fn next(&mut self) -> pb::WatchResponse {
         let response = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
-        let response = response.expect("something comes in time");
-        response
-            .expect("the stream goes on")
-            .expect("it does not end")
+        let response = response.unwrap();
+        response.unwrap().unwrap()
     }
 
-    /// The key and the revision of the next event.
+    /// Waits for the next event and returns its key and revision.
     async fn event(&mut self) -> (String, i64) {
         let response = self.next().await;
         assert_eq!(response.events.len(), 1, "{response:?}");
-        let kv = response.events[0].kv.as_ref().expect("it has a key");
-        let key = String::from_utf8(kv.key.to_vec()).expect("it is text");
+        let kv = response.events[0].kv.as_ref().unwrap();
+        let key = String::from_utf8(kv.key.to_vec()).unwrap();
         (key, kv.mod_revision)
     }
 }
 
-/// A page as its code and its text.
+/// Sends a GET request and returns the status code and the body.
 async fn http_get(address: &str, path: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
+    let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .expect("it reads");
+    stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
-    stream
-        .read_to_string(&mut response)
-        .await
-        .expect("it answers");
-    let (head, body) = response.split_once("\r\n\r\n").expect("it is HTTP");
-    let code = head.split(' ').nth(1).expect("it has a code");
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    let code = head.split(' ').nth(1).unwrap();
     (code.to_owned(), body.to_owned())
 }
 
-/// A number of a metrics page.
+/// Scrapes the metrics endpoint at `path` and returns the value of the metric `name`.
 async fn metric(address: &str, path: &str, name: &str) -> String {
     let (_, text) = http_get(address, path).await;
     let mut lines = text.lines();
@@ -154,7 +146,8 @@ async fn metric(address: &str, path: &str, name: &str) -> String {
         .to_owned()
 }
 
-/// Waits until a number of the member is this one; it is told from time to time only.
+/// Polls until the member's metric `name` equals `expected`. The member updates the metric only
+/// periodically.
 async fn wait_for_metric(member: &Member, name: &str, expected: &str) {
     let mut attempts = tokio::time::interval(Duration::from_millis(20));
     let mut found = String::new();
@@ -199,7 +192,7 @@ async fn namespace_hides_keys_outside_its_prefix() {
         success: vec![get],
         failure: Vec::new(),
     };
-    let result = kv.txn(txn).await.expect("it is answered").into_inner();
+    let result = kv.txn(txn).await.unwrap().into_inner();
     assert!(result.succeeded);
     let debug_text = format!("{result:?}");
     assert!(
@@ -211,18 +204,15 @@ async fn namespace_hides_keys_outside_its_prefix() {
         range_end: "\0".into(),
         prev_kv: true,
     };
-    let deleted = kv.delete_range(delete).await.expect("it is answered");
+    let deleted = kv.delete_range(delete).await.unwrap();
     let deleted = deleted.into_inner().prev_kvs;
     assert_eq!((deleted.len(), &deleted[0].key[..]), (1, &b"k"[..]));
     assert_eq!(
         read(direct, range("\0", "\0")).await.len(),
         2,
-        "those of others stay"
+        "keys outside the namespace are not deleted"
     );
-    let empty = kv
-        .range(range("", ""))
-        .await
-        .expect_err("there is no such key");
+    let empty = kv.range(range("", "")).await.unwrap_err();
     assert_eq!(empty.message(), "etcdserver: key is not provided");
     let mut watcher = Watcher::new(proxied.clone(), "k", 0).await;
     let revision = write(proxied, "k", "v").await;
@@ -245,7 +235,11 @@ async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
     };
     assert_eq!(value(stale.clone()).await, "1");
     write(direct.clone(), "k", "2").await;
-    assert_eq!(value(stale.clone()).await, "1", "nobody told the proxy");
+    assert_eq!(
+        value(stale.clone()).await,
+        "1",
+        "the write bypassed the proxy, so the cache is stale"
+    );
     let cache_metric = async |name: &str| {
         let name = format!("etcd_grpc_proxy_cache_{name}_total");
         metric(&proxy.address(), "/proxy/metrics", &name).await
@@ -253,17 +247,21 @@ async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
     assert_eq!(cache_metric("hits").await, "1");
     assert_eq!(cache_metric("misses").await, "1");
     assert_eq!(cache_metric("keys").await, "1");
-    assert_eq!(value(range("k", "")).await, "2", "what must be fresh is");
+    assert_eq!(
+        value(range("k", "")).await,
+        "2",
+        "a linearizable read bypasses the cache"
+    );
     assert_eq!(
         value(stale.clone()).await,
         "2",
-        "and the proxy knows it now"
+        "the linearizable read refreshed the cache"
     );
     write(proxied.clone(), "k", "3").await;
     assert_eq!(cache_metric("keys").await, "0");
     assert_eq!(value(stale.clone()).await, "3");
     let streamed = KvClient::new(proxied.clone()).range_stream(stale).await;
-    let rejected = streamed.map(drop).expect_err("as in etcd");
+    let rejected = streamed.map(drop).unwrap_err();
     assert_eq!(rejected.code(), Code::Unimplemented);
 }
 
@@ -287,7 +285,8 @@ async fn watchers_of_one_range_are_coalesced_after_catching_up() {
     for watcher in &mut watchers {
         assert_eq!(watcher.event().await, ("k".to_owned(), second));
     }
-    // One that begins in the past hears all of it once, and then what the others hear.
+    // A watcher that starts at a past revision receives each past event once, then the same live
+    // events as the other watchers.
     let mut late = Watcher::new(proxy.channel().await, "k", first).await;
     let mut revisions = Vec::new();
     while revisions.len() < 2 {
@@ -302,14 +301,11 @@ async fn watchers_of_one_range_are_coalesced_after_catching_up() {
             assert_eq!(watcher.event().await, ("k".to_owned(), revision));
         }
     }
-    // The late one has joined the others.
+    // After catching up, the late watcher shares the upstream watch of the other watchers.
     wait_for_metric(&member, member_watchers, "1").await;
     let coalesced = "etcd_grpc_proxy_events_coalescing_total";
     let coalesced = metric(&proxy.address(), "/proxy/metrics", coalesced).await;
-    assert!(
-        coalesced.parse::<u64>().expect("a number") >= 4 * 7,
-        "{coalesced}"
-    );
+    assert!(coalesced.parse::<u64>().unwrap() >= 4 * 7, "{coalesced}");
 }
 
 #[tokio::test]
@@ -319,7 +315,8 @@ async fn watch_resumes_after_a_member_restart() {
     let mut watcher = Watcher::new(proxy.channel().await, "k", 0).await;
     let before = write(proxy.channel().await, "k", "1").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
-    // This one catches up, on a stream of its own, for as long as nothing happens.
+    // The watcher on `quiet` stays in catch-up mode, on its own upstream stream, until its key has
+    // an event.
     write(proxy.channel().await, "other", "1").await;
     let mut late = Watcher::new(proxy.channel().await, "quiet", before).await;
     member.kill();
@@ -338,7 +335,8 @@ async fn watch_dropped_during_catch_up_releases_its_upstream_watches() {
     write(member.channel().await, "other", "1").await;
     let watcher = Watcher::new(proxy.channel().await, "k", first + 1).await;
     let member_watchers = "etcd_debugging_mvcc_watcher_total";
-    // Its own stream, and the one that it will share.
+    // The proxy opens two upstream watches: one for catching up, and the shared one to join
+    // afterward.
     wait_for_metric(&member, member_watchers, "2").await;
     drop(watcher);
     wait_for_metric(&member, member_watchers, "0").await;
@@ -349,9 +347,7 @@ async fn unauthorized_watcher_cannot_join_a_coalesced_watch() {
     let member = Member::alone();
     let proxy = proxy(&member, &[]);
     let _watcher = Watcher::new(proxy.channel().await, "k", 0).await;
-    crate::auth::set_up(&member)
-        .await
-        .expect("nobody is asked for yet");
+    crate::auth::set_up(&member).await.unwrap();
     let (_rejected, created) = Watcher::request(proxy.channel().await, "k", 0).await;
     assert!(created.created && created.canceled, "{created:?}");
     assert_eq!(created.cancel_reason, "etcdserver: user name is empty");
@@ -402,7 +398,7 @@ async fn auto_sync_switches_to_the_advertised_client_urls() {
 
 #[tokio::test]
 async fn serializable_ordering_rejects_reads_from_a_lagging_member() {
-    // Two clusters are as far apart as members can be.
+    // Two separate clusters simulate one up-to-date member and one lagging member.
     let (ahead, behind) = (Member::alone(), Member::alone());
     write(ahead.channel().await, "k", "v").await;
     let endpoints = format!("{},{}", ahead.client_address(), behind.client_address());
@@ -418,7 +414,7 @@ async fn serializable_ordering_rejects_reads_from_a_lagging_member() {
     let rejected = KvClient::new(ordered.channel().await)
         .range(range("k", ""))
         .await;
-    let rejected = rejected.expect_err("nobody is as far");
+    let rejected = rejected.unwrap_err();
     let expected_message = "etcdclient: no cluster members have a revision higher than the previously received revision";
     assert_eq!(
         (rejected.code(), rejected.message()),
@@ -447,16 +443,12 @@ async fn leases_locks_and_tokens_pass_through() {
     let proxy = proxy(&member, &[]);
     let mut leases = LeaseClient::new(proxy.channel().await);
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
-    leases.lease_grant(grant).await.expect("it is granted");
+    leases.lease_grant(grant).await.unwrap();
     let renewals = [7, 8, 7].map(|id| pb::LeaseKeepAliveRequest { id });
     let renewed = leases.lease_keep_alive(tokio_stream::iter(renewals)).await;
-    let mut renewed = renewed.expect("it is opened").into_inner();
+    let mut renewed = renewed.unwrap().into_inner();
     for (id, ttl) in [(7, 600), (8, 0), (7, 600)] {
-        let response = renewed
-            .message()
-            .await
-            .expect("it goes on")
-            .expect("an answer");
+        let response = renewed.message().await.unwrap().unwrap();
         assert_eq!((response.id, response.ttl), (id, ttl));
     }
     let lock = LockRequest {
@@ -464,26 +456,24 @@ async fn leases_locks_and_tokens_pass_through() {
         lease: 7,
     };
     let locked = LockClient::new(proxy.channel().await).lock(lock).await;
-    assert_eq!(locked.expect("it is free").into_inner().key, "l/7");
+    assert_eq!(locked.unwrap().into_inner().key, "l/7");
     let mut auth = AuthClient::new(proxy.channel().await);
     let status = auth.auth_status(pb::AuthStatusRequest {}).await;
-    assert!(!status.expect("it is answered").into_inner().enabled);
+    assert!(!status.unwrap().into_inner().enabled);
 
-    // What one user has read is not shown to another one.
+    // The cache must not serve one user's response to another caller.
     write(member.channel().await, "k", "v").await;
-    crate::auth::set_up(&member)
-        .await
-        .expect("nobody is asked for yet");
+    crate::auth::set_up(&member).await.unwrap();
     let alice = crate::auth::login(&member, "alice", "ap").await;
-    let alice = alice.expect("the password is right");
+    let alice = alice.unwrap();
     let stale = || pb::RangeRequest {
         serializable: true,
         ..range("k", "")
     };
     let mut kv = KvClient::new(proxy.channel().await);
     let allowed = kv.range(crate::auth::with_token(&alice, stale())).await;
-    assert_eq!(allowed.expect("alice may").into_inner().kvs.len(), 1);
-    let rejected = kv.range(stale()).await.expect_err("nobody may not");
+    assert_eq!(allowed.unwrap().into_inner().kvs.len(), 1);
+    let rejected = kv.range(stale()).await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
 }
 
@@ -510,14 +500,12 @@ async fn tls_works_toward_both_clients_and_members() {
         ..TlsInfo::default()
     };
     let channel = auth_matrix::connect_as(proxy.address(), &info).await;
-    let channel = channel.expect("it shakes hands");
+    let channel = channel.unwrap();
     write(channel.clone(), "k", "v").await;
     assert_eq!(read(channel, range("k", "")).await.len(), 1);
-    let mut plain = TcpStream::connect(proxy.address())
-        .await
-        .expect("it listens");
+    let mut plain = TcpStream::connect(proxy.address()).await.unwrap();
     let sent = plain.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;
-    sent.expect("it is sent");
+    sent.unwrap();
     let mut response = Vec::new();
     let _ = plain.read_to_end(&mut response).await;
     assert!(!response.starts_with(b"HTTP"), "{response:?}");
@@ -539,7 +527,7 @@ async fn registered_proxies_list_each_other() {
     for proxy in &proxies {
         let mut cluster = ClusterClient::new(proxy.channel().await);
         let listed = cluster.member_list(pb::MemberListRequest::default()).await;
-        let members = listed.expect("it is answered").into_inner().members;
+        let members = listed.unwrap().into_inner().members;
         let urls: Vec<_> = members
             .iter()
             .flat_map(|member| &member.client_urls)
@@ -559,10 +547,10 @@ async fn grpc_logging_omits_passwords() {
         ..pb::AuthUserAddRequest::default()
     };
     let mut auth = AuthClient::new(proxy.channel().await);
-    auth.user_add(user.clone()).await.expect("she is new");
-    let rejected = auth.user_add(user).await.expect_err("there is one");
+    auth.user_add(user.clone()).await.unwrap();
+    let rejected = auth.user_add(user).await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name already exists");
-    // As etcd 3.7.4 writes them, but for the password.
+    // The log lines match those of etcd 3.7.4, except that the password is omitted.
     let put = r#""grpc.service":"etcdserverpb.KV","grpc.method":"Put","peer.address":"127.0.0.1:"#;
     let add =
         r#""grpc.service":"etcdserverpb.Auth","grpc.method":"UserAdd","peer.address":"127.0.0.1:"#;

@@ -1,4 +1,4 @@
-//! `Maintenance.Hash`.
+//! Tests of the `Maintenance.Hash` RPC.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -7,7 +7,8 @@ use crate::support::Member;
 #[tokio::test]
 async fn the_hash_survives_a_restart() {
     let hash = async |member: &Member| {
-        // The cluster version is part of the data, and is set shortly after the first start.
+        // The hash covers the cluster version, which is set shortly after the first start. Wait for
+        // it.
         let mut client = member.maintenance().await;
         let mut status = pb::StatusResponse::default();
         while status.storage_version.is_empty() {

@@ -1,4 +1,4 @@
-//! What the headers of answers say that etcd has from 3.8 on, and who is told.
+//! Tests of the response header fields added in etcd 3.8, which are omitted for older clients.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -7,10 +7,11 @@ use tonic::Request;
 use crate::cluster::start;
 use crate::support::Member;
 
-/// A request of a client that is not of 3.8 yet; it prints what it does not know, too.
+/// Marks `request` as sent by a 3.7 client. Such a client would print unknown fields, so it must
+/// not receive them.
 fn from_3_7_client<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
-    let version = "3.7".parse().expect("it is ASCII");
+    let version = "3.7".parse().unwrap();
     request.metadata_mut().insert("client-api-version", version);
     request
 }
@@ -26,9 +27,9 @@ async fn every_member_reports_the_leader_id_in_response_headers() {
             key: "key".into(),
             ..pb::PutRequest::default()
         });
-        let put = put.await.expect("it serves").into_inner();
+        let put = put.await.unwrap().into_inner();
         let status = maintenance.status(pb::StatusRequest {});
-        let status = status.await.expect("it serves").into_inner();
+        let status = status.await.unwrap().into_inner();
         let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: "key".into(),
             ..pb::WatchCreateRequest::default()
@@ -38,20 +39,20 @@ async fn every_member_reports_the_leader_id_in_response_headers() {
         };
         let mut watch = member.watch().await;
         let watch = watch.watch(tokio_stream::iter([create]));
-        let mut watch = watch.await.expect("it serves").into_inner();
-        let created = watch
-            .message()
-            .await
-            .expect("it serves")
-            .expect("an answer");
+        let mut watch = watch.await.unwrap().into_inner();
+        let created = watch.message().await.unwrap().unwrap();
         for header in [put.header, status.header, created.header] {
-            let leader = header.expect("every answer has one").leader_id;
+            let leader = header.unwrap().leader_id;
             assert_eq!(leader, status.leader);
             leaders.push(leader);
         }
     }
     leaders.dedup();
-    assert_eq!(leaders.len(), 1, "they agree: {leaders:x?}");
+    assert_eq!(
+        leaders.len(),
+        1,
+        "members disagree about the leader: {leaders:x?}"
+    );
     assert_ne!(leaders[0], 0);
 }
 
@@ -63,7 +64,7 @@ async fn leader_id_is_omitted_for_3_7_clients() {
         ..pb::PutRequest::default()
     };
     let mut kv = member.kv().await;
-    let response = kv.put(from_3_7_client(put)).await.expect("it serves");
+    let response = kv.put(from_3_7_client(put)).await.unwrap();
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
         key: "key".into(),
         ..pb::WatchCreateRequest::default()
@@ -73,14 +74,10 @@ async fn leader_id_is_omitted_for_3_7_clients() {
     };
     let mut watch = member.watch().await;
     let watch = watch.watch(from_3_7_client(tokio_stream::iter([create])));
-    let mut watch = watch.await.expect("it serves").into_inner();
-    let created = watch
-        .message()
-        .await
-        .expect("it serves")
-        .expect("an answer");
+    let mut watch = watch.await.unwrap().into_inner();
+    let created = watch.message().await.unwrap().unwrap();
     for header in [response.into_inner().header, created.header] {
-        let header = header.expect("every answer has one");
+        let header = header.unwrap();
         assert_ne!(header.member_id, 0);
         assert_eq!(header.leader_id, 0);
     }
@@ -91,40 +88,30 @@ async fn maintenance_headers_from_etcd_3_8_are_omitted_for_3_7_clients() {
     let member = Member::alone();
     let mut maintenance = member.maintenance().await;
     let status_header = maintenance.status(pb::StatusRequest {}).await;
-    let status_header = status_header
-        .expect("it serves")
-        .into_inner()
-        .header
-        .expect("one");
+    let status_header = status_header.unwrap().into_inner().header.unwrap();
 
     let defragment = pb::DefragmentRequest {};
     let response = maintenance.defragment(defragment).await;
-    assert_eq!(
-        response.expect("it serves").into_inner().header,
-        Some(status_header)
-    );
+    assert_eq!(response.unwrap().into_inner().header, Some(status_header));
     let response = maintenance.defragment(from_3_7_client(defragment)).await;
-    assert_eq!(response.expect("it serves").into_inner().header, None);
+    assert_eq!(response.unwrap().into_inner().header, None);
 
     let to_itself = pb::MoveLeaderRequest {
         target_id: status_header.member_id,
     };
     let response = maintenance.move_leader(to_itself).await;
-    assert_eq!(
-        response.expect("it serves").into_inner().header,
-        Some(status_header)
-    );
+    assert_eq!(response.unwrap().into_inner().header, Some(status_header));
     let response = maintenance.move_leader(from_3_7_client(to_itself)).await;
-    assert_eq!(response.expect("it serves").into_inner().header, None);
+    assert_eq!(response.unwrap().into_inner().header, None);
 
     let response = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    let mut chunks = response.expect("it serves").into_inner();
-    while let Some(chunk) = chunks.message().await.expect("it serves") {
+    let mut chunks = response.unwrap().into_inner();
+    while let Some(chunk) = chunks.message().await.unwrap() {
         assert_eq!(chunk.header, Some(status_header));
     }
     let request = from_3_7_client(pb::SnapshotRequest {});
     let response = maintenance.snapshot(request).await;
-    let mut chunks = response.expect("it serves").into_inner();
-    let first = chunks.message().await.expect("it serves").expect("a piece");
+    let mut chunks = response.unwrap().into_inner();
+    let first = chunks.message().await.unwrap().unwrap();
     assert_eq!(first.header, None);
 }

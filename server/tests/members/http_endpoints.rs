@@ -1,4 +1,4 @@
-//! The HTTP pages beside gRPC on one port.
+//! Tests of the HTTP endpoints, on the gRPC port and on separate ports.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,25 +8,18 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::support::{Member, free_port};
 
-/// Status line and body.
+/// Sends a GET request and returns the status line and the body.
 pub(crate) fn get(address: &str, path: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(address).expect("the member listens");
+    let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
     )
-    .expect("the member reads");
+    .unwrap();
     let mut response = String::new();
-    stream
-        .read_to_string(&mut response)
-        .expect("the member answers");
-    let (head, body) = response
-        .split_once("\r\n\r\n")
-        .expect("an answer has a head");
-    (
-        head.lines().next().expect("a head has a status").to_owned(),
-        body.to_owned(),
-    )
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
 #[tokio::test]
@@ -50,7 +43,7 @@ async fn health_version_and_metrics_share_the_port_with_grpc() {
         key: Bytes::from_static(b"k"),
         ..Default::default()
     };
-    member.kv().await.put(put).await.expect("it is legal");
+    member.kv().await.put(put).await.unwrap();
     let (status, metrics) = get(&address, "/metrics");
     assert_eq!(status, "HTTP/1.1 200 OK");
     for line in [
@@ -66,7 +59,7 @@ async fn health_version_and_metrics_share_the_port_with_grpc() {
     let syncs = metrics
         .lines()
         .find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
-    assert_ne!(syncs.expect("syncs are counted"), "0");
+    assert_ne!(syncs.unwrap(), "0");
 }
 
 #[tokio::test]
@@ -94,7 +87,7 @@ async fn http_and_metrics_can_use_separate_ports() {
             .await
             .range(get)
             .await
-            .expect("it is legal")
+            .unwrap()
             .into_inner()
             .count,
         0

@@ -1,4 +1,4 @@
-//! Every listener treats wildcard addresses and half-closed connections as Go does.
+//! Tests that every listener handles wildcard addresses and half-closed connections as Go does.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Entries that are put into the log of a member behind its back.
+//! Test helpers that append Raft entries directly to a stopped member's WAL.
 
 use bytes::Bytes;
 use quorate_core::boundary::Write;
@@ -18,14 +18,12 @@ pub(crate) fn put(key: &str) -> pb::PutRequest {
     }
 }
 
-/// Adds committed entries to the log of a member that has stopped; answers the index of the first.
+/// Appends committed entries to the WAL of a stopped member, and returns the index of the first new
+/// entry.
 pub(crate) fn append(member: &Member, payloads: &[Bytes]) -> u64 {
-    let disk = MmapDisk::open(member.data_dir()).expect("nobody uses it");
-    let recovered = wal::recover(disk, wal::Options::default()).expect("it is sound");
-    let last = recovered
-        .entries
-        .last()
-        .expect("there are entries after its checkpoint");
+    let disk = MmapDisk::open(member.data_dir()).unwrap();
+    let recovered = wal::recover(disk, wal::Options::default()).unwrap();
+    let last = recovered.entries.last().unwrap();
     let first = last.index + 1;
     let entries = (first..).zip(payloads);
     let entries: Vec<_> = entries
@@ -43,8 +41,8 @@ pub(crate) fn append(member: &Member, payloads: &[Bytes]) -> u64 {
         ..Write::default()
     };
     let mut wal_writer = recovered.wal;
-    wal_writer.append(&write).expect("there is room");
-    wal_writer.sync().expect("there is room");
+    wal_writer.append(&write).unwrap();
+    wal_writer.sync().unwrap();
     first
 }
 

@@ -1,4 +1,4 @@
-//! Where a member's log goes.
+//! Tests of log outputs: rotation, formats and stalled readers.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -10,27 +10,28 @@ use quorate_proto::etcdserverpb as pb;
 use crate::http_endpoints::get;
 use crate::support::{Member, quorate_after};
 
-/// The files in `directory` but `current`.
+/// Returns all files in `directory` except `current`.
 fn rotated_files(directory: &Path, current: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).expect("it is there");
+    let entries = std::fs::read_dir(directory).unwrap();
     entries
-        .map(|entry| entry.expect("it can be read").path())
+        .map(|entry| entry.unwrap().path())
         .filter(|path| path != current)
         .collect()
 }
 
 fn text(path: &Path) -> String {
-    std::fs::read_to_string(path).expect("log lines are text")
+    std::fs::read_to_string(path).unwrap()
 }
 
 #[test]
 fn full_log_file_is_rotated_without_losing_lines() {
     const MEGABYTE: usize = 1 << 20;
-    let directory = tempfile::tempdir().expect("there is room");
+    let directory = tempfile::tempdir().unwrap();
     let current = directory.path().join("etcd.log");
-    // Nearly full by what a process before has written: a few lines fit.
+    // Simulate a nearly full log file from an earlier process, with space for only a few more
+    // lines.
     let before = format!("{}\n", "x".repeat(MEGABYTE - 2001));
-    std::fs::write(&current, &before).expect("there is room");
+    std::fs::write(&current, &before).unwrap();
     let mut member = Member::cluster(1).remove(0).with(&[
         "--enable-log-rotation",
         &format!("--log-outputs=stderr,{}", current.display()),
@@ -41,7 +42,7 @@ fn full_log_file_is_rotated_without_losing_lines() {
 
     let rotated = rotated_files(directory.path(), &current);
     assert_eq!(rotated.len(), 1, "{rotated:?}");
-    let name = rotated[0].file_name().expect("a name").to_string_lossy();
+    let name = rotated[0].file_name().unwrap().to_string_lossy();
     assert!(
         name.starts_with("etcd-2") && name.ends_with(".log"),
         "{name}"
@@ -49,12 +50,12 @@ fn full_log_file_is_rotated_without_losing_lines() {
     let rotated = text(&rotated[0]);
     assert!(rotated.len() <= MEGABYTE && rotated.len() > before.len());
     let all = rotated + &text(&current);
-    let lines = all.strip_prefix(&before).expect("it is only appended to");
+    let lines = all.strip_prefix(&before).unwrap();
     let messages: Vec<String> = lines
         .lines()
         .map(|line| {
-            let line: serde_json::Value = serde_json::from_str(line).expect("a whole line");
-            line["msg"].as_str().expect("each has a text").to_owned()
+            let line: serde_json::Value = serde_json::from_str(line).unwrap();
+            line["msg"].as_str().unwrap().to_owned()
         })
         .collect();
     assert_eq!(
@@ -73,7 +74,7 @@ fn full_log_file_is_rotated_without_losing_lines() {
 
 #[test]
 fn console_format_and_log_level_apply_to_every_output() {
-    let directory = tempfile::tempdir().expect("there is room");
+    let directory = tempfile::tempdir().unwrap();
     let (one, two) = (directory.path().join("one"), directory.path().join("two"));
     let outputs = format!("--log-outputs=stderr,{},{}", one.display(), two.display());
     let level = ["--log-format=console", "--log-level=debug", "--logger=zap"];
@@ -90,7 +91,7 @@ fn console_format_and_log_level_apply_to_every_output() {
     let ready = lines
         .lines()
         .find(|line| line.ends_with("\tready to serve client requests"))
-        .expect("it was ready");
+        .unwrap();
     assert_eq!(ready.split('\t').nth(1), Some("info"), "{ready}");
 }
 
@@ -106,7 +107,8 @@ fn make_fifo(directory: &Path) -> String {
     path
 }
 
-/// Makes the member log more than a pipe and the queue hold, and checks that lines were dropped.
+/// Makes the member log more than a pipe and its log queue can buffer, and checks that lines were
+/// dropped.
 async fn overflow_log(member: &Member) {
     let mut auth = AuthClient::new(member.channel().await);
     let root = || "root".to_owned();
@@ -122,7 +124,7 @@ async fn overflow_log(member: &Member) {
     };
     auth.user_grant_role(grant).await.unwrap();
     auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    // Each failed login is logged with its name.
+    // Each failed login logs the user name, so a long name produces a long line.
     let name = "x".repeat(100_000);
     let login = pb::AuthenticateRequest {
         name,
@@ -135,13 +137,13 @@ async fn overflow_log(member: &Member) {
     let dropped = metrics
         .lines()
         .find_map(|line| line.strip_prefix("quorate_log_dropped_lines_total "));
-    assert_ne!(dropped.expect("the metric exists"), "0");
+    assert_ne!(dropped.unwrap(), "0");
 }
 
 #[tokio::test]
 async fn a_stalled_stderr_blocks_neither_requests_nor_other_outputs_nor_shutdown() {
     let directory = tempfile::tempdir().unwrap();
-    // The test reads stdout. Stderr is a pipe that nobody reads.
+    // Redirect stdout to the test, and stderr to a FIFO that is never read.
     let setup = format!("exec 1>&2 2<>{}", make_fifo(directory.path()));
     let member = Member::cluster(1).remove(0).after_shell(&setup);
     let mut member = member.with(&["--log-outputs=stderr,/dev/stdout"]);

@@ -1,4 +1,5 @@
-//! Real processes, alone and as a cluster, through their gRPC API and their signals.
+//! Integration tests that run real `quorate` processes, alone and in clusters, and drive them
+//! through gRPC and signals.
 
 mod auth;
 mod auth_matrix;

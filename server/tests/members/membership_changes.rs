@@ -1,4 +1,4 @@
-//! A cluster whose members change while it runs.
+//! Tests of runtime membership changes: adding, promoting and removing members.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -31,17 +31,17 @@ pub(crate) async fn put(member: &Member, key: &str) {
         key: Bytes::from(key.to_owned()),
         ..Default::default()
     };
-    // A leader that was removed is missed for a moment.
+    // Retry, because the cluster is briefly unavailable after its leader is removed.
     while let Err(error) = member.kv().await.put(put.clone()).await {
         assert_eq!(error.code(), Code::Unavailable, "{error:?}");
     }
 }
 
-/// Whom the cluster consists of, by a linearizable read.
+/// Returns the IDs of all members, using a linearizable read.
 pub(crate) async fn member_ids(queried: &Member) -> Vec<u64> {
     let request = pb::MemberListRequest { linearizable: true };
     let list = queried.membership().await.member_list(request).await;
-    let list = list.expect("there is a leader").into_inner().members;
+    let list = list.unwrap().into_inner().members;
     list.iter().map(|member| member.id).collect()
 }
 
@@ -76,14 +76,9 @@ async fn cluster_grows_to_three_members_and_shrinks_to_one() {
 
     let status = members[0].maintenance().await;
     let first = { status }.status(pb::StatusRequest {}).await;
-    let first = first
-        .expect("it is local")
-        .into_inner()
-        .header
-        .unwrap()
-        .member_id;
+    let first = first.unwrap().into_inner().header.unwrap().member_id;
     for id in [first, second] {
-        let survivor = members.last().expect("the last one stays");
+        let survivor = members.last().unwrap();
         remove(survivor, id).await;
         let (status, log) = members[0].wait_exit();
         assert!(status.success(), "{log}");
@@ -92,7 +87,7 @@ async fn cluster_grows_to_three_members_and_shrinks_to_one() {
             "{log}"
         );
         members.remove(0);
-        put(members.last().expect("it stays"), &format!("without-{id}")).await;
+        put(members.last().unwrap(), &format!("without-{id}")).await;
     }
     assert_eq!(member_ids(&members[0]).await, [third]);
 }
@@ -123,7 +118,8 @@ async fn leader_acknowledges_its_own_removal() {
     let mut members = Member::cluster(3);
     start(&mut members);
     while members.len() > 1 {
-        // Links that are younger than five seconds do not count.
+        // Retry, because the cluster counts as unhealthy until its peer connections are five
+        // seconds old.
         let leader_index = until_taken(UNHEALTHY, async || {
             let mut client = members[0].maintenance().await;
             let leader = client
@@ -148,12 +144,12 @@ async fn position(members: &[Member], id: u64) -> usize {
     for (position, member) in members.iter().enumerate() {
         let mut client = member.maintenance().await;
         let status = client.status(pb::StatusRequest {}).await;
-        let header = status.expect("it is local").into_inner().header;
-        if header.expect("each answer has one").member_id == id {
+        let header = status.unwrap().into_inner().header;
+        if header.unwrap().member_id == id {
             return position;
         }
     }
-    panic!("a stranger leads")
+    panic!("no member has the leader's ID")
 }
 
 #[tokio::test]
@@ -168,7 +164,7 @@ async fn learner_is_promoted_automatically_when_configured() {
     first.wait_for_log("the learner has been in sync for ");
     let mut client = learner.maintenance().await;
     while { client.status(pb::StatusRequest {}).await }.is_ok_and(|it| it.get_ref().is_learner) {}
-    // Both are needed for it now.
+    // The promoted learner is a voter, so this write needs both members.
     put(&learner, "two").await;
     assert_eq!(member_ids(&first).await.len(), 2);
 }

@@ -1,4 +1,4 @@
-//! A member under a memory limit rejects writes instead of aborting, and recovers.
+//! Tests that a member near its memory limit rejects writes instead of aborting, and recovers.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -13,7 +13,7 @@ use crate::support::Member;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// Leaves about 50 MB for data. Most of the rest goes to thread stacks.
+/// A memory limit that leaves about 50 MB for data. Most of the rest goes to thread stacks.
 const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
 fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
@@ -26,7 +26,7 @@ fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
     }
 }
 
-/// Values of this size are not compressed.
+/// Builds a put whose value is just below the size threshold for compression.
 fn put(key: String) -> pb::PutRequest {
     pb::PutRequest {
         key: key.into(),
@@ -57,15 +57,12 @@ async fn free_and_write(member: &Member) {
         range_end: "l".into(),
         ..Default::default()
     });
-    let deleted = kv
-        .txn(txn([delete].into_iter()))
-        .await
-        .expect("deletes work");
+    let deleted = kv.txn(txn([delete].into_iter())).await.unwrap();
     let compaction = pb::CompactionRequest {
         revision: deleted.into_inner().header.unwrap().revision,
         physical: true,
     };
-    kv.compact(compaction).await.expect("compaction works");
+    kv.compact(compaction).await.unwrap();
     until_taken(NO_SPACE, async || kv.clone().put(put("after".into())).await).await;
 }
 
@@ -83,7 +80,7 @@ async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() 
     member.wait_for_log("memory is near its limit");
     assert!(has(&member, "k0/0", false).await);
     let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await;
-    revoked.expect("revocation works");
+    revoked.unwrap();
     free_and_write(&member).await;
 }
 

@@ -1,4 +1,5 @@
-//! What the alert rules and the dashboard of etcd's own mixin go by, on a cluster that is well and has served for a moment.
+//! Tests that a healthy cluster exports the metrics used by the alert rules and dashboard of etcd's
+//! monitoring mixin.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::cluster::start;
 use crate::http_endpoints::get;
 use crate::support::Member;
 
-/// The metrics that the mixin names, each with the labels that it selects or sums by.
+/// The metrics that the mixin queries, each with the labels that it filters or groups by.
 const MIXIN_METRICS: [(&str, &[&str]); 21] = [
     ("etcd_disk_backend_commit_duration_seconds_bucket", &["le"]),
     ("etcd_disk_wal_fsync_duration_seconds_bucket", &["le"]),
@@ -43,7 +44,7 @@ const MIXIN_METRICS: [(&str, &[&str]); 21] = [
     ("process_resident_memory_bytes", &[]),
 ];
 
-/// The codes of calls that the mixin takes for failures of the server.
+/// The gRPC status codes that the mixin counts as server failures.
 const FAILURE_CODES: [&str; 7] = [
     "Unknown",
     "FailedPrecondition",
@@ -54,7 +55,7 @@ const FAILURE_CODES: [&str; 7] = [
     "DeadlineExceeded",
 ];
 
-/// A page of metrics: values by name, with the labels as they stand there.
+/// A parsed `/metrics` response: maps each metric name to its series, as raw label text and value.
 struct Scrape(BTreeMap<String, Vec<(String, f64)>>);
 
 impl Scrape {
@@ -62,16 +63,16 @@ impl Scrape {
         let (_, text) = get(&member.client_address(), "/metrics");
         let mut series: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
-            let (series_name, value) = line.rsplit_once(' ').expect("a value");
+            let (series_name, value) = line.rsplit_once(' ').unwrap();
             let (name, labels) = series_name.split_once('{').unwrap_or((series_name, ""));
-            let value = value.parse().expect("a number");
+            let value = value.parse().unwrap();
             let values = series.entry(name.to_owned()).or_default();
             values.push((labels.to_owned(), value));
         }
         Self(series)
     }
 
-    /// The sum over all labels that `takes`.
+    /// Sums the series of the metric `name` whose labels match `filter`.
     fn sum(&self, name: &str, filter: impl Fn(&str) -> bool) -> f64 {
         let series = self.0.get(name).into_iter().flatten();
         let matching = series.filter(|(labels, _)| filter(labels));
@@ -99,16 +100,16 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
                 value: key.clone(),
                 ..Default::default()
             };
-            kv.put(put).await.expect("there is a quorum");
+            kv.put(put).await.unwrap();
             let range = pb::RangeRequest {
                 key,
                 ..Default::default()
             };
-            kv.range(range).await.expect("there is a quorum");
+            kv.range(range).await.unwrap();
         }
     }
     for member in &members {
-        // Round trips are measured when somebody asks.
+        // A scrape records the peer round-trip times, so scrape twice.
         Scrape::fetch(member);
         let scrape = Scrape::fetch(member);
         for (name, labels) in MIXIN_METRICS {
@@ -123,7 +124,7 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
             }
         }
 
-        // The conditions of its rules that do not depend on how busy this machine is.
+        // Check the mixin's alert conditions that do not depend on the load of the test machine.
         assert!(scrape.total("etcd_server_has_leader") >= 1.0);
         assert!(scrape.total("etcd_server_leader_changes_seen_total") < 4.0);
         assert!(scrape.total("etcd_server_proposals_failed_total") < 1.0);

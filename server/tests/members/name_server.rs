@@ -1,4 +1,5 @@
-//! A name server for tests: it knows a few services and addresses, and that there is nothing else.
+//! A fake DNS server for tests. It serves SRV and A records, and returns NXDOMAIN for unknown
+//! names.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::process::Command;
@@ -7,34 +8,35 @@ use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::rdata::{A, SRV};
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 
-/// What the name server knows.
+/// The records that the fake DNS server serves.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Zone {
     records: Vec<(Name, RData)>,
 }
 
 impl Zone {
-    /// A service at a host.
+    /// Adds an SRV record.
     pub(crate) fn service(mut self, name: &str, priority: u16, host: &str, port: u16) -> Self {
         let data = SRV::new(priority, 0, port, parse(host));
         self.records.push((parse(name), RData::SRV(data)));
         self
     }
 
-    /// A host's address.
+    /// Adds an A record.
     pub(crate) fn host(mut self, name: &str, address: Ipv4Addr) -> Self {
         self.records.push((parse(name), RData::A(A(address))));
         self
     }
 
-    /// Answers on this address until the test ends; where, if any port will do.
+    /// Serves the zone on `address` in a background thread until the process exits. Returns the
+    /// bound address, which is useful with port 0.
     pub(crate) fn serve(self, address: &str) -> SocketAddr {
-        let socket = UdpSocket::bind(address).expect("the address is free");
-        let bound = socket.local_addr().expect("it is bound");
+        let socket = UdpSocket::bind(address).unwrap();
+        let bound = socket.local_addr().unwrap();
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             loop {
-                let (length, from) = socket.recv_from(&mut buffer).expect("it stays bound");
+                let (length, from) = socket.recv_from(&mut buffer).unwrap();
                 if let Some(response) = self.respond(&buffer[..length]) {
                     let _ = socket.send_to(&response, from);
                 }
@@ -64,15 +66,17 @@ impl Zone {
 }
 
 fn parse(name: &str) -> Name {
-    name.parse().expect("a name")
+    name.parse().unwrap()
 }
 
-/// Set for a test that runs in a network of its own.
+/// Environment variable that marks a test as already running in its own network namespace.
 const IN_NAMESPACE_VARIABLE: &str = "QUORATE_TEST_INSIDE";
 
-/// Whether this process has a network of its own, in which 127.0.0.1:53 is the system's name server. Otherwise the test
-/// of this name is run in such a one, and has nothing else to do here. Where the kernel permits no namespaces it is left
-/// out, and says so.
+/// Returns `true` if this process runs in a private network namespace whose system resolver is
+/// 127.0.0.1:53.
+///
+/// Otherwise, reruns the test named `test` in such a namespace and returns `false`, and the caller
+/// should return. If the kernel does not permit namespaces, prints a notice and skips the test.
 pub(crate) fn in_own_network(test: &str) -> bool {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return true;
@@ -95,18 +99,18 @@ pub(crate) fn in_own_network(test: &str) -> bool {
         println!("{test} is left out: no namespaces here");
         return false;
     };
-    let directory = tempfile::TempDir::new().expect("the system has a temporary directory");
+    let directory = tempfile::TempDir::new().unwrap();
     let configuration = directory.path().join("resolv.conf");
-    std::fs::write(&configuration, "nameserver 127.0.0.1\n").expect("written");
+    std::fs::write(&configuration, "nameserver 127.0.0.1\n").unwrap();
     let script = "ip link set lo up && mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
     let status = Command::new("unshare")
         .args(flags)
         .args(["sh", "-c", script])
         .arg(configuration)
-        .arg(std::env::current_exe().expect("it runs"))
+        .arg(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
         .env(IN_NAMESPACE_VARIABLE, "1")
         .status();
-    assert!(status.expect("a shell").success(), "{test}");
+    assert!(status.unwrap().success(), "{test}");
     false
 }

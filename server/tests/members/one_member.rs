@@ -1,4 +1,4 @@
-//! A cluster of one, through its gRPC API and its signals.
+//! Tests of a single-member cluster through its gRPC API and signals.
 
 use bytes::Bytes;
 use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -34,7 +34,7 @@ async fn value(member: &Member, key: &'static str) -> Option<Bytes> {
         .await
         .range(get(key))
         .await
-        .expect("it can be read")
+        .unwrap()
         .into_inner();
     range.kvs.into_iter().next().map(|kv| kv.value)
 }
@@ -43,18 +43,14 @@ async fn value(member: &Member, key: &'static str) -> Option<Bytes> {
 async fn put_is_read_back_with_etcd_revisions_and_header() {
     let member = Member::alone();
     let mut kv = member.kv().await;
-    let first = kv
-        .put(put("a", "1"))
-        .await
-        .expect("it is legal")
-        .into_inner();
-    let header = first.header.expect("every answer has one");
+    let first = kv.put(put("a", "1")).await.unwrap().into_inner();
+    let header = first.header.unwrap();
     assert_eq!(header.revision, 2);
     assert_ne!(header.cluster_id, 0);
     assert_ne!(header.member_id, 0);
     assert!(header.raft_term >= 1);
 
-    kv.put(put("a", "2")).await.expect("it is legal");
+    kv.put(put("a", "2")).await.unwrap();
     for serializable in [false, true] {
         let range = kv
             .range(pb::RangeRequest {
@@ -62,9 +58,9 @@ async fn put_is_read_back_with_etcd_revisions_and_header() {
                 ..get("a")
             })
             .await
-            .expect("it is legal")
+            .unwrap()
             .into_inner();
-        assert_eq!(range.header.expect("every answer has one").revision, 3);
+        assert_eq!(range.header.unwrap().revision, 3);
         assert_eq!(range.count, 1);
         let found = &range.kvs[0];
         assert_eq!((found.value.as_ref(), found.version), (b"2".as_ref(), 2));
@@ -76,11 +72,7 @@ async fn put_is_read_back_with_etcd_revisions_and_header() {
         prev_kv: true,
         ..Default::default()
     };
-    let deleted = kv
-        .delete_range(delete)
-        .await
-        .expect("it is legal")
-        .into_inner();
+    let deleted = kv.delete_range(delete).await.unwrap().into_inner();
     assert_eq!(
         (deleted.deleted, deleted.prev_kvs[0].value.as_ref()),
         (1, b"2".as_ref())
@@ -108,14 +100,14 @@ async fn transaction_compares_select_the_branch() {
             request: Some(Operation::RequestRange(get("k"))),
         }],
     };
-    let created = kv.txn(txn(0)).await.expect("it is legal").into_inner();
+    let created = kv.txn(txn(0)).await.unwrap().into_inner();
     assert!(created.succeeded);
-    assert_eq!(created.header.expect("every answer has one").revision, 2);
+    assert_eq!(created.header.unwrap().revision, 2);
 
-    let failed = kv.txn(txn(0)).await.expect("it is legal").into_inner();
+    let failed = kv.txn(txn(0)).await.unwrap().into_inner();
     assert!(!failed.succeeded);
     let Some(Outcome::ResponseRange(range)) = &failed.responses[0].response else {
-        panic!("a range answers a range: {failed:?}");
+        panic!("expected a range response: {failed:?}");
     };
     assert_eq!(range.kvs[0].value.as_ref(), b"v");
 
@@ -125,9 +117,9 @@ async fn transaction_compares_select_the_branch() {
         }],
         ..Default::default()
     };
-    let read = kv.txn(read_only).await.expect("it is legal").into_inner();
+    let read = kv.txn(read_only).await.unwrap().into_inner();
     assert!(read.succeeded);
-    assert_eq!(read.header.expect("every answer has one").revision, 2);
+    assert_eq!(read.header.unwrap().revision, 2);
 }
 
 #[tokio::test]
@@ -136,7 +128,7 @@ async fn invalid_requests_return_etcd_errors() {
     let mut kv = member.kv().await;
     let cases = [
         (
-            kv.put(put("", "x")).await.expect_err("no key"),
+            kv.put(put("", "x")).await.unwrap_err(),
             Code::InvalidArgument,
             "etcdserver: key is not provided",
         ),
@@ -146,7 +138,7 @@ async fn invalid_requests_return_etcd_errors() {
                 ..put("a", "")
             })
             .await
-            .expect_err("no such lease"),
+            .unwrap_err(),
             Code::NotFound,
             "etcdserver: requested lease not found",
         ),
@@ -156,7 +148,7 @@ async fn invalid_requests_return_etcd_errors() {
                 ..put("a", "")
             })
             .await
-            .expect_err("too large for the log"),
+            .unwrap_err(),
             Code::InvalidArgument,
             "etcdserver: request is too large",
         ),
@@ -172,7 +164,7 @@ async fn invalid_requests_return_etcd_errors() {
         })
         .await;
     assert_eq!(
-        future.expect_err("not there yet").message(),
+        future.unwrap_err().message(),
         "etcdserver: mvcc: required revision is a future revision"
     );
     let huge = kv
@@ -181,7 +173,7 @@ async fn invalid_requests_return_etcd_errors() {
             ..put("a", "")
         })
         .await;
-    let huge = huge.expect_err("too large to receive");
+    let huge = huge.unwrap_err();
     assert_eq!(huge.code(), Code::ResourceExhausted);
     assert!(
         huge.message()
@@ -196,7 +188,7 @@ async fn invalid_requests_return_etcd_errors() {
 async fn watch_delivers_past_events_then_live_events() {
     let member = Member::alone();
     let mut kv = member.kv().await;
-    kv.put(put("w/1", "old")).await.expect("it is legal");
+    kv.put(put("w/1", "old")).await.unwrap();
 
     let create = pb::WatchCreateRequest {
         key: Bytes::from_static(b"w/"),
@@ -212,83 +204,41 @@ async fn watch_delivers_past_events_then_live_events() {
     requests
         .send(watch_request(RequestUnion::CreateRequest(create)))
         .await
-        .expect("the stream is open");
+        .unwrap();
     let stream = tokio_stream::wrappers::ReceiverStream::new(outgoing);
     let mut responses = member
         .watch()
         .await
         .watch(stream)
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
 
-    let created = responses
-        .next()
-        .await
-        .expect("an answer")
-        .expect("no error");
+    let created = responses.next().await.unwrap().unwrap();
     assert!(created.created);
     assert_eq!(created.watch_id, 0);
 
-    let old = responses
-        .next()
-        .await
-        .expect("the history")
-        .expect("no error");
+    let old = responses.next().await.unwrap().unwrap();
     assert_eq!(old.events.len(), 1);
-    assert_eq!(
-        old.events[0]
-            .kv
-            .as_ref()
-            .expect("an event has its key")
-            .value
-            .as_ref(),
-        b"old"
-    );
+    assert_eq!(old.events[0].kv.as_ref().unwrap().value.as_ref(), b"old");
 
-    kv.put(put("w/1", "new")).await.expect("it is legal");
-    kv.put(put("other", "x")).await.expect("it is legal");
+    kv.put(put("w/1", "new")).await.unwrap();
+    kv.put(put("other", "x")).await.unwrap();
     let delete = pb::DeleteRangeRequest {
         key: Bytes::from_static(b"w/1"),
         ..Default::default()
     };
-    kv.delete_range(delete).await.expect("it is legal");
+    kv.delete_range(delete).await.unwrap();
     let mut events = Vec::new();
     while events.len() < 2 {
-        events.extend(
-            responses
-                .next()
-                .await
-                .expect("an event")
-                .expect("no error")
-                .events,
-        );
+        events.extend(responses.next().await.unwrap().unwrap().events);
     }
-    assert_eq!(
-        events[0]
-            .kv
-            .as_ref()
-            .expect("an event has its key")
-            .mod_revision,
-        3
-    );
-    assert_eq!(
-        events[0]
-            .prev_kv
-            .as_ref()
-            .expect("it was asked for")
-            .value
-            .as_ref(),
-        b"old"
-    );
+    assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, 3);
+    assert_eq!(events[0].prev_kv.as_ref().unwrap().value.as_ref(), b"old");
     assert_eq!(
         (
             events[1].r#type,
-            events[1]
-                .kv
-                .as_ref()
-                .expect("a tombstone has its key")
-                .mod_revision
+            events[1].kv.as_ref().unwrap().mod_revision
         ),
         (1, 5)
     );
@@ -297,12 +247,8 @@ async fn watch_delivers_past_events_then_live_events() {
     requests
         .send(watch_request(RequestUnion::CancelRequest(cancel)))
         .await
-        .expect("the stream is open");
-    let canceled = responses
-        .next()
-        .await
-        .expect("an answer")
-        .expect("no error");
+        .unwrap();
+    let canceled = responses.next().await.unwrap().unwrap();
     assert!(canceled.canceled);
 }
 
@@ -313,7 +259,7 @@ async fn lease_is_renewed_and_revoking_it_deletes_its_keys() {
     let granted = lease
         .lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 })
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
     assert!(granted.id > 0);
     assert_eq!(granted.ttl, 60);
@@ -323,18 +269,18 @@ async fn lease_is_renewed_and_revoking_it_deletes_its_keys() {
         ..put("leased", "x")
     })
     .await
-    .expect("the lease exists");
+    .unwrap();
 
     let keep_alive =
         tokio_stream::iter([granted.id, 4711].map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut renewed = lease
         .lease_keep_alive(keep_alive)
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
-    let first = renewed.next().await.expect("an answer").expect("no error");
+    let first = renewed.next().await.unwrap().unwrap();
     assert_eq!((first.id, first.ttl), (granted.id, 60));
-    let unknown = renewed.next().await.expect("an answer").expect("no error");
+    let unknown = renewed.next().await.unwrap().unwrap();
     assert_eq!((unknown.id, unknown.ttl), (4711, 0));
 
     let time_to_live = lease
@@ -343,7 +289,7 @@ async fn lease_is_renewed_and_revoking_it_deletes_its_keys() {
             keys: true,
         })
         .await;
-    let time_to_live = time_to_live.expect("it is legal").into_inner();
+    let time_to_live = time_to_live.unwrap().into_inner();
     assert_eq!(
         (time_to_live.granted_ttl, time_to_live.keys),
         (60, vec![Bytes::from_static(b"leased")])
@@ -351,19 +297,19 @@ async fn lease_is_renewed_and_revoking_it_deletes_its_keys() {
     let all = lease
         .lease_leases(pb::LeaseLeasesRequest {})
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
     assert_eq!(all.leases, [pb::LeaseStatus { id: granted.id }]);
 
     lease
         .lease_revoke(pb::LeaseRevokeRequest { id: granted.id })
         .await
-        .expect("it exists");
+        .unwrap();
     assert_eq!(value(&member, "leased").await, None);
     let again = lease
         .lease_revoke(pb::LeaseRevokeRequest { id: granted.id })
         .await
-        .expect_err("it is gone");
+        .unwrap_err();
     assert_eq!(
         (again.code(), again.message()),
         (Code::NotFound, "etcdserver: requested lease not found")
@@ -373,12 +319,7 @@ async fn lease_is_renewed_and_revoking_it_deletes_its_keys() {
 #[tokio::test]
 async fn acknowledged_put_survives_sigterm_and_sigkill() {
     let mut member = Member::alone();
-    member
-        .kv()
-        .await
-        .put(put("first", "1"))
-        .await
-        .expect("it is legal");
+    member.kv().await.put(put("first", "1")).await.unwrap();
     assert!(member.terminate().success());
     member.start();
     assert_eq!(
@@ -386,12 +327,7 @@ async fn acknowledged_put_survives_sigterm_and_sigkill() {
         Some(b"1".as_ref())
     );
 
-    member
-        .kv()
-        .await
-        .put(put("second", "2"))
-        .await
-        .expect("it is legal");
+    member.kv().await.put(put("second", "2")).await.unwrap();
     member.kill();
     member.start();
     assert_eq!(
@@ -407,9 +343,9 @@ async fn acknowledged_put_survives_sigterm_and_sigkill() {
         .await
         .put(put("third", "3"))
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
-    assert_eq!(third.header.expect("every answer has one").revision, 4);
+    assert_eq!(third.header.unwrap().revision, 4);
 }
 
 #[tokio::test]
@@ -420,7 +356,7 @@ async fn the_member_lists_itself_and_its_status() {
         .await
         .member_list(pb::MemberListRequest { linearizable: true })
         .await;
-    let members = members.expect("it is legal").into_inner().members;
+    let members = members.unwrap().into_inner().members;
     assert_eq!(members.len(), 1);
     assert_eq!(members[0].name, "m0");
     assert_eq!(
@@ -433,7 +369,7 @@ async fn the_member_lists_itself_and_its_status() {
         .await
         .status(pb::StatusRequest {})
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
     assert_eq!(status.version, "3.7.4");
     assert_eq!(status.leader, members[0].id);
@@ -443,23 +379,12 @@ async fn the_member_lists_itself_and_its_status() {
 #[tokio::test]
 async fn snapshot_is_the_checkpoint_followed_by_its_digest() {
     let member = Member::alone();
-    member
-        .kv()
-        .await
-        .put(put("k", "v"))
-        .await
-        .expect("it is legal");
+    member.kv().await.put(put("k", "v")).await.unwrap();
     let mut maintenance = member.maintenance().await;
-    let stream = maintenance
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .expect("it is legal");
+    let stream = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap();
     let blobs: Vec<_> = stream.into_inner().collect().await;
-    let blobs: Vec<_> = blobs
-        .into_iter()
-        .map(|blob| blob.expect("no error"))
-        .collect();
-    let (last, data_chunks) = blobs.split_last().expect("there is a digest at least");
+    let blobs: Vec<_> = blobs.into_iter().map(|blob| blob.unwrap()).collect();
+    let (last, data_chunks) = blobs.split_last().unwrap();
     let bytes: Vec<u8> = data_chunks
         .iter()
         .flat_map(|blob| blob.blob.iter().copied())
@@ -467,8 +392,8 @@ async fn snapshot_is_the_checkpoint_followed_by_its_digest() {
     maintenance
         .defragment(pb::DefragmentRequest {})
         .await
-        .expect("it is legal");
-    let on_disk = std::fs::read(member.data_dir().join("member/snap/db")).expect("it was written");
+        .unwrap();
+    let on_disk = std::fs::read(member.data_dir().join("member/snap/db")).unwrap();
     assert!(
         bytes == on_disk,
         "{} bytes sent, {} on the disk",
@@ -485,23 +410,18 @@ async fn snapshot_is_the_checkpoint_followed_by_its_digest() {
         client
             .hash(pb::HashRequest {})
             .await
-            .expect("it is legal")
+            .unwrap()
             .into_inner()
             .hash
     };
     let before = hash(maintenance.clone()).await;
     assert_eq!(hash(maintenance.clone()).await, before);
-    member
-        .kv()
-        .await
-        .put(put("k", "w"))
-        .await
-        .expect("it is legal");
+    member.kv().await.put(put("k", "w")).await.unwrap();
     assert_ne!(hash(maintenance.clone()).await, before);
     maintenance
         .defragment(pb::DefragmentRequest {})
         .await
-        .expect("it is legal");
+        .unwrap();
 }
 
 #[tokio::test]
@@ -513,7 +433,7 @@ async fn range_stream_chunks_merge_into_the_range_response() {
             key: format!("k{number:02}").into(),
             ..Default::default()
         };
-        kv.put(put).await.expect("it is legal");
+        kv.put(put).await.unwrap();
     }
     let all = pb::RangeRequest {
         range_end: Bytes::from_static(b"l"),
@@ -524,23 +444,12 @@ async fn range_stream_chunks_merge_into_the_range_response() {
             limit,
             ..all.clone()
         };
-        let expected = kv
-            .range(range.clone())
-            .await
-            .expect("it is legal")
-            .into_inner();
-        let stream = kv
-            .range_stream(range)
-            .await
-            .expect("it is legal")
-            .into_inner();
+        let expected = kv.range(range.clone()).await.unwrap().into_inner();
+        let stream = kv.range_stream(range).await.unwrap().into_inner();
         let chunks: Vec<_> = stream.collect().await;
         let mut merged = pb::RangeResponse::default();
         for chunk in chunks {
-            let chunk = chunk
-                .expect("no error")
-                .range_response
-                .expect("a chunk holds a range");
+            let chunk = chunk.unwrap().range_response.unwrap();
             assert!(merged.header.is_none(), "the header is in the last chunk");
             merged.kvs.extend(chunk.kvs);
             (merged.header, merged.more, merged.count) = (chunk.header, chunk.more, chunk.count);
@@ -573,7 +482,7 @@ async fn periodic_auto_compaction_removes_old_revisions() {
             key: Bytes::from_static(b"key"),
             ..Default::default()
         };
-        kv.put(put).await.expect("it serves");
+        kv.put(put).await.unwrap();
         let range = pb::RangeRequest {
             key: Bytes::from_static(b"key"),
             revision: 2,

@@ -1,4 +1,5 @@
-//! What a member asks of the system that it runs on: syncs, locked memory, and somebody to tell that it serves.
+//! Tests of a member's use of the operating system: systemd notification, fsync, `mlock` and thread
+//! priorities.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -10,24 +11,24 @@ use crate::support::{Member, free_port};
 
 #[test]
 fn systemd_is_notified_of_readiness_once() {
-    let directory = tempfile::tempdir().expect("there is room");
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
-    let notify_socket = UnixDatagram::bind(&path).expect("the name is free");
+    let notify_socket = UnixDatagram::bind(&path).unwrap();
     let mut member = Member::cluster(1)
         .remove(0)
-        .with_variable("NOTIFY_SOCKET", path.to_str().expect("it is UTF-8"));
+        .with_variable("NOTIFY_SOCKET", path.to_str().unwrap());
     member.launch();
     let mut buffer = [0; 100];
-    let length = notify_socket.recv(&mut buffer).expect("somebody sends");
+    let length = notify_socket.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"READY=1");
-    // What was logged before may arrive here afterwards.
+    // The ready line is logged before the notification, but may reach the test after it.
     member.wait_ready();
     member.wait_for_log("successfully notified init daemon");
-    notify_socket.set_nonblocking(true).expect("it is a socket");
+    notify_socket.set_nonblocking(true).unwrap();
     assert!(member.terminate().success());
     assert!(
         notify_socket.recv(&mut buffer).is_err(),
-        "it was told twice"
+        "systemd was notified twice"
     );
 }
 
@@ -53,41 +54,25 @@ async fn unsafe_no_fsync_logs_a_warning_and_writes_survive_sigkill() {
     let mut member = Member::cluster(1).remove(0).with(&["--unsafe-no-fsync"]);
     member.start();
     member.wait_for_log("fsync is disabled");
-    let written = member.kv().await.put(put("k")).await.expect("it is legal");
-    let revision = written
-        .into_inner()
-        .header
-        .expect("answers have one")
-        .revision;
+    let written = member.kv().await.put(put("k")).await.unwrap();
+    let revision = written.into_inner().header.unwrap().revision;
     member.kill();
     member.start();
     let range = pb::RangeRequest {
         key: Bytes::from_static(b"k"),
         ..Default::default()
     };
-    let read = member
-        .kv()
-        .await
-        .range(range)
-        .await
-        .expect("it is legal")
-        .into_inner();
+    let read = member.kv().await.range(range).await.unwrap().into_inner();
     assert_eq!(read.kvs[0].mod_revision, revision);
 }
 
-/// A value of `/proc/PID/status`, in KB.
+/// Returns the field `name` of the member's `/proc/PID/status`, in KB.
 fn proc_status_kb(member: &Member, name: &str) -> u64 {
     let path = format!("/proc/{}/status", member.process_id());
-    let status = std::fs::read_to_string(path).expect("the process runs");
+    let status = std::fs::read_to_string(path).unwrap();
     let value = status.lines().find_map(|line| line.strip_prefix(name));
-    let value = value
-        .expect("the kernel knows it")
-        .trim_start_matches(':')
-        .trim();
-    value
-        .trim_end_matches(" kB")
-        .parse()
-        .expect("it is a number")
+    let value = value.unwrap().trim_start_matches(':').trim();
+    value.trim_end_matches(" kB").parse().unwrap()
 }
 
 #[tokio::test]
@@ -111,9 +96,9 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
             value: value.clone(),
             ..put("k")
         };
-        kv.put(put).await.expect("it is legal");
+        kv.put(put).await.unwrap();
     }
-    // Reserved memory is locked as well, but not made real.
+    // Reserved address space counts as locked, but must not become resident.
     assert!(proc_status_kb(&member, "VmLck") > 16 << 10);
     assert!(
         proc_status_kb(&member, "VmRSS") < 400 << 10,
@@ -122,15 +107,15 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
     );
 }
 
-/// The name and nice value of each thread of the member.
+/// Returns the name and nice value of each of the member's threads.
 fn nice_values(member: &Member) -> Vec<(String, i32)> {
     let threads = format!("/proc/{}/task", member.process_id());
-    let threads = std::fs::read_dir(threads).expect("it runs");
+    let threads = std::fs::read_dir(threads).unwrap();
     let nice_value = |thread: std::fs::DirEntry| {
         // A thread may have exited.
         let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
         let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        // The 19th field of all; the name is the second.
+        // The nice value is field 19 of `stat`, and `fields` starts at field 3.
         Some((name.to_owned(), fields.split(' ').nth(16)?.parse().ok()?))
     };
     threads.flatten().filter_map(nice_value).collect()
@@ -145,18 +130,18 @@ async fn no_thread_runs_below_the_priority_of_the_process() {
     for number in 0..24 {
         let value = vec![number; 1 << 20].into();
         let put = pb::PutRequest { value, ..put("k") };
-        kv.put(put).await.expect("it is legal");
+        kv.put(put).await.unwrap();
     }
     let mut maintenance = member.maintenance().await;
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    let mut stream = stream.expect("it is legal").into_inner();
-    // The snapshot's thread stays alive while the rest is unread.
-    stream.message().await.expect("it serves");
-    // Starts a thread of the blocking pool, which also hashes passwords and serves large reads.
+    let mut stream = stream.unwrap().into_inner();
+    // The snapshot thread stays alive while the rest of the stream is unread.
+    stream.message().await.unwrap();
+    // The scrape starts a thread in the blocking pool, which also hashes passwords and serves large
+    // reads.
     get(&member.client_address(), "/metrics");
 
-    let process_nice =
-        rustix::process::getpriority_process(None).expect("a thread can read its priority");
+    let process_nice = rustix::process::getpriority_process(None).unwrap();
     let threads = nice_values(&member);
     for expected in ["backup", "checkpoints", "packing", "tls", "tokio"] {
         let exists = threads.iter().any(|(name, _)| name.starts_with(expected));

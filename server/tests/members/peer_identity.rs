@@ -1,4 +1,4 @@
-//! Peers that are not whom they say they are, or belong elsewhere.
+//! Tests that members detect peers with a duplicate member ID or a different cluster ID.
 
 use std::process::Command;
 
@@ -17,12 +17,12 @@ async fn peers_detect_two_processes_with_the_same_member_id() {
         .arg("-r")
         .args([members[2].data_dir(), duplicate.data_dir()])
         .status();
-    assert!(copied.expect("there is cp").success());
+    assert!(copied.unwrap().success());
     members[2].start();
     put(&members[0], "between").await;
     assert!(
         !members[0].has_logged("using the same member ID"),
-        "a restart is none"
+        "a restart must not be reported as a duplicate"
     );
 
     duplicate.launch();

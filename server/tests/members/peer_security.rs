@@ -1,4 +1,4 @@
-//! Members that recognise each other by their certificates.
+//! Tests of mutual TLS between members.
 
 use quorate_net::tls::{ClientTls, TlsInfo};
 use quorate_proto::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use crate::support::{Member, free_port};
 
 const LOCAL_HOSTS: &[&str] = &["localhost", "127.0.0.1"];
 
-/// Members of a new cluster that listen for peers by TLS.
+/// Configures the members of a new cluster with `https` peer URLs.
 fn tls_cluster(size: usize) -> Vec<Member> {
     let urls: Vec<_> = (0..size)
         .map(|_| format!("https://127.0.0.1:{}", free_port()))
@@ -34,7 +34,7 @@ fn tls_cluster(size: usize) -> Vec<Member> {
         .collect()
 }
 
-/// With certificates on both sides, issued by this authority.
+/// Configures mutual peer TLS on `member`, with the certificate `name` issued by `ca`.
 fn with_mutual_tls(member: Member, ca: &Authority, name: &str) -> Member {
     member.with(&[
         "--peer-cert-file",
@@ -53,10 +53,11 @@ async fn put(member: &Member, key: &str) {
         ..pb::PutRequest::default()
     };
     let response = member.kv().await.put(request).await;
-    response.expect("there is a leader");
+    response.unwrap();
 }
 
-/// The certificate that a peer port shows.
+/// Connects to the member's peer port with the client certificate `name`, and returns the server's
+/// certificate.
 async fn served_certificate(member: &Member, ca: &Authority, name: &str) -> Vec<u8> {
     let info = TlsInfo {
         cert_file: ca.path(&format!("{name}.pem")),
@@ -64,13 +65,13 @@ async fn served_certificate(member: &Member, ca: &Authority, name: &str) -> Vec<
         trusted_ca_file: ca.certificate(),
         ..TlsInfo::default()
     };
-    let tls = ClientTls::new(&info).expect("the files are there");
+    let tls = ClientTls::new(&info).unwrap();
     let address = member.peer_url.trim_start_matches("https://");
     let stream = tokio::net::TcpStream::connect(address).await;
-    let stream = tls.connect("127.0.0.1", stream.expect("it listens")).await;
-    let stream = stream.expect("it shakes hands");
+    let stream = tls.connect("127.0.0.1", stream.unwrap()).await;
+    let stream = stream.unwrap();
     let certificates = stream.get_ref().1.peer_certificates();
-    certificates.expect("it shows one")[0].to_vec()
+    certificates.unwrap()[0].to_vec()
 }
 
 #[tokio::test]
@@ -91,10 +92,11 @@ async fn peer_certificates_are_reloaded_without_a_restart() {
         ca.issue(name, "peer", LOCAL_HOSTS);
     }
     let new = served_certificate(&members[0], &ca, "b").await;
-    assert_ne!(old, new, "the new certificate is shown at once");
-    // Restarted, this one shakes hands with the others anew.
+    assert_ne!(old, new, "the new certificate is served immediately");
+    // Restart one member to force new handshakes with the renewed certificates.
     members[2].kill();
-    // A read waits for a leader, if that was one; a write to it would be lost.
+    // The killed member may have been the leader. A read waits for a new leader, whereas a write
+    // forwarded to the old leader would be lost.
     assert!(has(&members[0], "before", false).await);
     put(&members[0], "after").await;
     members[2].start();
@@ -107,7 +109,7 @@ async fn peer_with_a_certificate_from_another_ca_is_rejected() {
     ours.issue("a", "peer", LOCAL_HOSTS);
     theirs.issue("a", "peer", LOCAL_HOSTS);
     let mut members = tls_cluster(3).into_iter();
-    let mut outsider = with_mutual_tls(members.next().expect("of three"), &theirs, "a");
+    let mut outsider = with_mutual_tls(members.next().unwrap(), &theirs, "a");
     let mut members: Vec<_> = members
         .map(|member| with_mutual_tls(member, &ours, "a"))
         .collect();
@@ -174,11 +176,11 @@ async fn peer_auto_tls_generates_persistent_certificates() {
     start(&mut members);
     put(&members[0], "k").await;
     let cert_path = members[0].data_dir().join("fixtures/peer/cert.pem");
-    let before = std::fs::read(&cert_path).expect("it was made");
+    let before = std::fs::read(&cert_path).unwrap();
     members[0].terminate();
     members[0].start();
     assert!(has(&members[0], "k", false).await);
-    assert_eq!(std::fs::read(&cert_path).expect("it is there"), before);
+    assert_eq!(std::fs::read(&cert_path).unwrap(), before);
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! A `quorate` process, and the log that it writes.
+//! Test helpers that spawn a `quorate` process and capture its log.
 //!
-//! Everything waits on a condition that the process itself brings about (a log line, its exit); the time bounds only
-//! end a test that would otherwise hang.
+//! Tests wait for events, such as a log line or the process's exit. The timeout only ends a test
+//! that would otherwise hang.
 
 use std::io::BufReader;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// Longer than anything takes on a busy machine.
+/// Generous timeout that no operation should reach, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Process {
@@ -23,12 +23,13 @@ pub(crate) struct Log {
     changed: Condvar,
 }
 
-/// The binary: this package's, or for tests of another one that which lies beside theirs.
+/// Returns a command for the `quorate` binary. Tests of other packages find the binary in the
+/// target directory of their own executable.
 pub(crate) fn quorate() -> Command {
     let binary = option_env!("CARGO_BIN_EXE_quorate").map_or_else(
         || {
-            let test = std::env::current_exe().expect("this one runs");
-            let directory = test.ancestors().nth(2).expect("it lies in `deps`");
+            let test = std::env::current_exe().unwrap();
+            let directory = test.ancestors().nth(2).unwrap();
             directory.join("quorate")
         },
         PathBuf::from,
@@ -37,15 +38,15 @@ pub(crate) fn quorate() -> Command {
 }
 
 impl Process {
-    /// Starts this command, with its log for the test.
+    /// Spawns `command` and collects its stderr in a background thread.
     pub(crate) fn spawn(command: &mut Command) -> Self {
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("`cargo build --bin quorate` makes the binary");
-        let stderr = child.stderr.take().expect("it is piped");
+            .unwrap();
+        let stderr = child.stderr.take().unwrap();
         let log = Arc::new(Log::default());
         std::thread::spawn({
             let log = Arc::clone(&log);
@@ -58,14 +59,15 @@ impl Process {
 impl Log {
     fn read(&self, stderr: impl std::io::BufRead) {
         for line in stderr.lines().map_while(Result::ok) {
-            self.lines.lock().expect("no holder panics").0.push(line);
+            self.lines.lock().unwrap().0.push(line);
             self.changed.notify_all();
         }
-        self.lines.lock().expect("no holder panics").1 = true;
+        self.lines.lock().unwrap().1 = true;
         self.changed.notify_all();
     }
 
-    /// Whether a line with `text` came before the process ended.
+    /// Waits for a log line that contains `text`. Returns `false` if the process exits or the wait
+    /// times out first.
     pub(crate) fn wait_for(&self, text: &str) -> bool {
         self.wait_until(|lines, closed| {
             if lines.iter().any(|line| line.contains(text)) {
@@ -82,7 +84,7 @@ impl Log {
 
     fn wait_until(&self, outcome: impl Fn(&[String], bool) -> Option<bool>) -> bool {
         let deadline = Instant::now() + TIMEOUT;
-        let mut lines = self.lines.lock().expect("no holder panics");
+        let mut lines = self.lines.lock().unwrap();
         loop {
             if let Some(outcome) = outcome(&lines.0, lines.1) {
                 return outcome;
@@ -91,15 +93,11 @@ impl Log {
             if remaining.is_zero() {
                 return false;
             }
-            lines = self
-                .changed
-                .wait_timeout(lines, remaining)
-                .expect("no holder panics")
-                .0;
+            lines = self.changed.wait_timeout(lines, remaining).unwrap().0;
         }
     }
 
     pub(crate) fn text(&self) -> String {
-        self.lines.lock().expect("no holder panics").0.join("\n")
+        self.lines.lock().unwrap().0.join("\n")
     }
 }

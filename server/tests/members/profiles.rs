@@ -1,4 +1,4 @@
-//! Profiles of a member that works.
+//! Tests of the pprof CPU profile endpoint.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,27 +9,25 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::support::Member;
 
-/// Head and body.
+/// Sends a GET request and returns the response head and the binary body.
 fn get(address: &str, path: &str) -> (String, Vec<u8>) {
-    let mut stream = TcpStream::connect(address).expect("the member listens");
+    let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
     )
-    .expect("the member reads");
+    .unwrap();
     let mut response = Vec::new();
-    stream
-        .read_to_end(&mut response)
-        .expect("the member answers");
+    stream.read_to_end(&mut response).unwrap();
     let end = response
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
-        .expect("an answer has a head");
-    let head = String::from_utf8(response[..end].to_vec()).expect("a head is text");
+        .unwrap();
+    let head = String::from_utf8(response[..end].to_vec()).unwrap();
     (head, response.split_off(end + 4))
 }
 
-/// What this test reads of a profile.
+/// The fields of pprof's `Profile` message that this test checks.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Profile {
     #[prost(message, repeated, tag = "2")]
@@ -63,9 +61,9 @@ async fn cpu_profile_has_symbolized_stacks() {
     let mut kv = member.kv().await;
     let (head, body) = loop {
         tokio::select! {
-            response = &mut profile => break response.expect("no assertion fails"),
+            response = &mut profile => break response.unwrap(),
             put = kv.put(pb::PutRequest { key: Bytes::from_static(b"k"), ..Default::default() }) => {
-                put.expect("a member that is profiled serves");
+                put.unwrap();
             }
         }
     };
@@ -77,8 +75,8 @@ async fn cpu_profile_has_symbolized_stacks() {
     let mut message = Vec::new();
     flate2::read::GzDecoder::new(&body[..])
         .read_to_end(&mut message)
-        .expect("it is compressed");
-    let profile = Profile::decode(&message[..]).expect("it is a profile");
+        .unwrap();
+    let profile = Profile::decode(&message[..]).unwrap();
     assert_eq!(profile.period, 10_000_000);
     assert!(profile.duration_nanos >= 1_000_000_000);
     assert!(!profile.samples.is_empty());
@@ -98,17 +96,14 @@ async fn cpu_profile_has_symbolized_stacks() {
         .filter(|text| text.starts_with("quorate_"));
     assert!(names.count() > 0, "{:?}", profile.strings);
 
-    // The next one can be had, and one at a time.
+    // Profiling can be repeated, but only one profile runs at a time.
     let first = tokio::task::spawn_blocking({
         let address = address.clone();
         move || get(&address, "/debug/pprof/profile?seconds=2").0
     });
     let second =
         tokio::task::spawn_blocking(move || get(&address, "/debug/pprof/profile?seconds=2"));
-    let (first, second) = (
-        first.await.expect("it answers"),
-        second.await.expect("it answers").0,
-    );
+    let (first, second) = (first.await.unwrap(), second.await.unwrap().0);
     let mut codes = [&first[9..12], &second[9..12]];
     codes.sort_unstable();
     assert_eq!(codes, ["200", "500"]);

@@ -1,4 +1,4 @@
-//! A quota that is used up, and what helps then.
+//! Tests of the storage quota, the NOSPACE alarm and recovery from it.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -22,13 +22,13 @@ fn put_request(key: &str) -> pb::PutRequest {
 
 async fn put(member: &Member, key: &str) -> Result<i64, Status> {
     let put = member.kv().await.put(put_request(key)).await?;
-    Ok(put.into_inner().header.expect("there is one").revision)
+    Ok(put.into_inner().header.unwrap().revision)
 }
 
 async fn alarms(member: &Member) -> Vec<pb::AlarmMember> {
     let mut maintenance = member.maintenance().await;
     let response = maintenance.alarm(pb::AlarmRequest::default()).await;
-    response.expect("alarms are listed").into_inner().alarms
+    response.unwrap().into_inner().alarms
 }
 
 async fn disarm(member: &Member, alarm: pb::AlarmMember) -> Vec<pb::AlarmMember> {
@@ -38,20 +38,21 @@ async fn disarm(member: &Member, alarm: pb::AlarmMember) -> Vec<pb::AlarmMember>
         alarm: alarm.alarm,
     };
     let response = member.maintenance().await.alarm(request).await;
-    response.expect("there is a leader").into_inner().alarms
+    response.unwrap().into_inner().alarms
 }
 
 async fn status(member: &Member) -> pb::StatusResponse {
     let mut maintenance = member.maintenance().await;
     let status = maintenance.status(pb::StatusRequest {}).await;
-    status.expect("it serves").into_inner()
+    status.unwrap().into_inner()
 }
 
 fn is_no_space(rejected: &Status) -> bool {
     (rejected.code(), rejected.message()) == (Code::ResourceExhausted, NO_SPACE)
 }
 
-/// Fills a member until it refuses; the last revision.
+/// Writes until the member reports that its quota is exceeded, and returns the last revision
+/// written.
 async fn fill(member: &Member) -> i64 {
     let mut last = 0;
     for number in 0..1_000 {
@@ -63,7 +64,7 @@ async fn fill(member: &Member) -> i64 {
             }
         }
     }
-    panic!("the quota is never used up");
+    panic!("the quota was never exceeded");
 }
 
 #[tokio::test]
@@ -76,7 +77,7 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
     assert_eq!(before.db_size_quota, 100_000);
     assert!((50_000..100_000).contains(&before.db_size), "{before:?}");
     let raised = alarms(&members[1]).await;
-    let id = before.header.expect("there is one").member_id;
+    let id = before.header.unwrap().member_id;
     let expected = pb::AlarmMember {
         member_id: id,
         alarm: pb::AlarmType::Nospace.into(),
@@ -87,10 +88,10 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
         "{:?}",
         before.errors
     );
-    // What was refused was not done.
-    assert_eq!(before.header.expect("there is one").revision, last);
+    // The rejected put was not applied.
+    assert_eq!(before.header.unwrap().revision, last);
 
-    let rejected = put(&members[1], "key").await.expect_err("an alarm");
+    let rejected = put(&members[1], "key").await.unwrap_err();
     assert!(is_no_space(&rejected), "{rejected:?}");
     let mut kv = members[2].kv().await;
     let txn_with = |request| pb::TxnRequest {
@@ -102,54 +103,59 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
     let rejected = kv
         .txn(txn_with(Request::RequestPut(put_request("key"))))
         .await;
-    assert!(is_no_space(&rejected.expect_err("it has a put")));
+    assert!(is_no_space(&rejected.unwrap_err()));
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 60 };
     let rejected = members[1].lease().await.lease_grant(grant).await;
-    assert!(is_no_space(&rejected.expect_err("a lease takes space")));
+    assert!(is_no_space(&rejected.unwrap_err()));
 
-    // What frees space goes on.
+    // Requests that free space are still allowed.
     let range = pb::DeleteRangeRequest {
         key: Bytes::from_static(b"key"),
         range_end: Bytes::from_static(b"kez"),
         ..Default::default()
     };
-    kv.delete_range(range.clone())
-        .await
-        .expect("it frees space");
+    kv.delete_range(range.clone()).await.unwrap();
     kv.txn(txn_with(Request::RequestDeleteRange(range)))
         .await
-        .expect("it frees space");
+        .unwrap();
     let compaction = pb::CompactionRequest {
         revision: last + 1,
         physical: true,
     };
-    kv.compact(compaction).await.expect("it frees space");
+    kv.compact(compaction).await.unwrap();
     for member in &members {
         let mut maintenance = member.maintenance().await;
         let defragment = maintenance.defragment(pb::DefragmentRequest {}).await;
-        defragment.expect("it is local");
+        defragment.unwrap();
     }
     let after = status(&members[0]).await;
     assert!(after.db_size < before.db_size / 4, "{after:?}");
-    let rejected = put(&members[0], "key").await.expect_err("an alarm");
-    assert!(is_no_space(&rejected), "it does not clear by itself");
+    let rejected = put(&members[0], "key").await.unwrap_err();
+    assert!(
+        is_no_space(&rejected),
+        "freeing space does not clear the alarm"
+    );
 
-    // Nor by a restart.
+    // A restart does not clear the alarm either.
     assert!(members[1].terminate().success());
     members[1].start();
     let raised = alarms(&members[1]).await;
-    // Each member that was asked had no space of its own, and said so.
+    // Each member received a write while over its own quota, so each raised an alarm.
     assert_eq!(raised.len(), 3, "{raised:?}");
-    let rejected = put(&members[1], "key").await.expect_err("an alarm");
+    let rejected = put(&members[1], "key").await.unwrap_err();
     assert!(is_no_space(&rejected), "{rejected:?}");
 
     for alarm in raised {
-        let rejected = put(&members[1], "key").await.expect_err("one is left");
+        let rejected = put(&members[1], "key").await.unwrap_err();
         assert!(is_no_space(&rejected), "{rejected:?}");
         assert_eq!(disarm(&members[2], alarm).await, [alarm]);
     }
-    assert_eq!(disarm(&members[2], expected).await, [], "it is gone");
-    put(&members[1], "key").await.expect("there is space");
+    assert_eq!(
+        disarm(&members[2], expected).await,
+        [],
+        "the alarm was already cleared"
+    );
+    put(&members[1], "key").await.unwrap();
 }
 
 #[tokio::test]
@@ -160,9 +166,7 @@ async fn negative_quota_disables_the_limit() {
         .collect();
     start(&mut members);
     for number in 0..10 {
-        put(&members[0], &format!("key{number}"))
-            .await
-            .expect("no quota");
+        put(&members[0], &format!("key{number}")).await.unwrap();
     }
     assert_eq!(status(&members[0]).await.db_size_quota, -1);
 }

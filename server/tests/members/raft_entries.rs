@@ -1,4 +1,4 @@
-//! What gets into the log, and what is read out of it.
+//! Tests of unusual Raft entries: which ones a member proposes, and which ones it can apply.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,7 +11,7 @@ use crate::cluster::has;
 use crate::log_entries::{append, of_put, put};
 use crate::support::Member;
 
-/// A put in so many transactions inside one another.
+/// Builds a transaction that holds a put inside `depth` nested transactions.
 fn nested_txn(key: &str, depth: usize) -> pb::TxnRequest {
     let txn = |request| pb::TxnRequest {
         success: vec![pb::RequestOp {
@@ -23,16 +23,18 @@ fn nested_txn(key: &str, depth: usize) -> pb::TxnRequest {
     (0..depth).fold(innermost, |inner, _| txn(Request::RequestTxn(inner)))
 }
 
-/// The entry of such a transaction, made without a stack that holds it.
+/// Encodes the Raft entry for `nested_txn(key, depth)` iteratively, because recursion could
+/// overflow the stack.
 fn deep_entry(key: &str, depth: usize) -> Bytes {
-    // The numbers of a nested transaction in an operation, of that in the list, and of the outermost in the entry.
+    // Protobuf field numbers of `RequestOp.request_txn`, `TxnRequest.success` and
+    // `InternalRaftRequest.txn`.
     let (request_txn_field, success_field, txn_field) = (4, 2, 6);
     let request_put_field = 2;
     let mut reversed = put(key).encode_to_vec();
     reversed.reverse();
     let mut wrap = |number: u8| {
         let mut length = Vec::new();
-        prost::encode_length_delimiter(reversed.len(), &mut length).expect("it grows");
+        prost::encode_length_delimiter(reversed.len(), &mut length).unwrap();
         reversed.extend(length.iter().rev());
         reversed.push(number << 3 | 2);
     };
@@ -58,12 +60,12 @@ async fn nested_transaction_is_applied_or_rejected_without_crashing_the_member()
     for depth in [0, 48, 49, 127] {
         send_txn(&member, nested_txn(&depth.to_string(), depth))
             .await
-            .expect("etcd takes it");
+            .unwrap();
     }
     for depth in [128, 253, 254, 255, 1_000] {
         let rejected = send_txn(&member, nested_txn("deeper", depth))
             .await
-            .expect_err("etcd refuses it");
+            .unwrap_err();
         assert_eq!(
             (rejected.code(), rejected.message()),
             (Code::InvalidArgument, too_many)
@@ -72,12 +74,10 @@ async fn nested_transaction_is_applied_or_rejected_without_crashing_the_member()
     assert!(member.terminate().success());
     let mut member = member.with(&["--max-txn-ops", "10000"]);
     member.start();
-    send_txn(&member, nested_txn("254", 254))
-        .await
-        .expect("it is the deepest");
+    send_txn(&member, nested_txn("254", 254)).await.unwrap();
     let rejected = send_txn(&member, nested_txn("deeper", 255))
         .await
-        .expect_err("one too many");
+        .unwrap_err();
     assert_eq!(
         (rejected.code(), rejected.message()),
         (Code::InvalidArgument, too_many)
@@ -99,7 +99,8 @@ async fn entries_that_etcd_accepts_are_applied() {
     let deep = deep_entry("deep", deepest);
     append(&member, &[stray.into(), deep]);
     member.start();
-    // The put stands with another type in the second field of its number, and with its own in the first.
+    // The `stray` entry has the `put` field twice: first with the correct wire type, then with a
+    // wrong one. Like Go's decoder, the member must skip the second.
     assert!(has(&member, "stray", false).await);
     assert!(has(&member, "deep", false).await);
 }

@@ -1,4 +1,4 @@
-//! A client that stops reading must not keep deleted files on the disk.
+//! Tests that a client that stops reading does not keep deleted files on disk.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use tower::Service as _;
 
 use crate::support::Member;
 
-/// Enough to close a WAL segment, but not to trigger a checkpoint.
+/// Number of values to write: enough to fill a WAL segment, but not to trigger a checkpoint.
 const VALUES: u8 = 66;
 const VALUE_BYTES: usize = 1_000_000;
 
-/// Only ends a test that would otherwise hang.
+/// Timeout that only ends a test that would otherwise hang.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn put(member: &Member, key: u8, value: Vec<u8>) {

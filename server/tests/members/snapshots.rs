@@ -1,4 +1,5 @@
-//! A follower that was away for so long that the log no longer has what it needs.
+//! Tests of snapshot transfer, both to a follower that needs purged WAL entries and to a backup
+//! client.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -6,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::cluster::{has, leader, start};
 use crate::support::Member;
 
-/// More than two segments of the log, so that the first ones are purged.
+/// Number of puts: enough to fill more than two WAL segments, so that the oldest are purged.
 const PUTS: usize = 100;
 const VALUE_BYTES: usize = 1_400_000;
 
@@ -25,7 +26,7 @@ async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() 
             value: value.clone(),
             ..Default::default()
         };
-        kv.put(put).await.expect("two of three are a quorum");
+        kv.put(put).await.unwrap();
     }
     members[leader].wait_for_log("purged WAL files");
 
@@ -38,7 +39,7 @@ async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() 
     let last = format!("key{}", PUTS - 1);
     assert!(has(&members[follower], &last, false).await);
 
-    // What it installed is there after the next crash, too, and nothing is left over.
+    // The installed snapshot survives another crash, and no temporary files remain.
     members[follower].kill();
     members[follower].start();
     assert!(has(&members[follower], &last, false).await);
@@ -46,14 +47,14 @@ async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() 
     for member in &members {
         let request = pb::HashKvRequest { revision: 0 };
         let response = member.maintenance().await.hash_kv(request).await;
-        hashes.push(response.expect("it can be hashed").into_inner().hash);
+        hashes.push(response.unwrap().into_inner().hash);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     let directory = members[follower].data_dir().join("member/snap");
-    let names = std::fs::read_dir(directory).expect("it is there");
+    let names = std::fs::read_dir(directory).unwrap();
     let names: Vec<_> = names
-        .map(|entry| entry.expect("readable").file_name().into_string())
-        .map(|name| name.expect("ASCII"))
+        .map(|entry| entry.unwrap().file_name().into_string())
+        .map(|name| name.unwrap())
         .collect();
     let is_partial_snapshot = |name: &String| name.starts_with("tmp") || name.ends_with(".snap.db");
     assert!(!names.iter().any(is_partial_snapshot), "{names:?}");
@@ -69,30 +70,31 @@ async fn abandoned_snapshot_stream_releases_its_resources() {
             value: vec![number; 1 << 20].into(),
             ..pb::PutRequest::default()
         };
-        kv.put(put).await.expect("it serves");
+        kv.put(put).await.unwrap();
     }
     let mut maintenance = member.maintenance().await;
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    let mut stream = stream.expect("it serves").into_inner();
-    let first = stream.message().await.expect("it serves").expect("a blob");
-    assert!(first.remaining_bytes > 20 << 20, "most of it is to come");
+    let mut stream = stream.unwrap().into_inner();
+    let first = stream.message().await.unwrap().unwrap();
+    assert!(
+        first.remaining_bytes > 20 << 20,
+        "most of the snapshot is still unsent"
+    );
     drop(stream);
-    // It would wait as long as rows are held for the backup.
+    // A physical compaction would block if the abandoned snapshot still pinned its rows.
     let compact = pb::CompactionRequest {
         revision: 20,
         physical: true,
     };
-    kv.compact(compact).await.expect("nobody holds rows");
+    kv.compact(compact).await.unwrap();
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    let mut stream = stream.expect("its turn comes").into_inner();
+    let mut stream = stream.unwrap().into_inner();
     let mut bytes = 0;
-    while let Some(message) = stream.message().await.expect("it serves") {
+    while let Some(message) = stream.message().await.unwrap() {
         bytes += message.blob.len();
     }
     assert!(bytes > 24 << 20);
     let entries = std::fs::read_dir(member.data_dir().join("member/snap"));
-    let mut names = entries
-        .expect("it is there")
-        .map(|entry| entry.expect("listed").file_name());
+    let mut names = entries.unwrap().map(|entry| entry.unwrap().file_name());
     assert!(!names.any(|name| name.to_string_lossy().contains("db.tmp")));
 }

@@ -1,4 +1,4 @@
-//! Other sockets than a TCP port of one's own: Unix sockets, and a port that several processes share.
+//! Tests of Unix domain sockets and of port sharing with `SO_REUSEPORT`.
 
 use std::time::Duration;
 
@@ -8,38 +8,36 @@ use quorate_proto::etcdserverpb as pb;
 use crate::support::Member;
 
 fn client(endpoint: &str) -> Client {
-    let endpoints = vec![endpoint.parse().expect("an endpoint")];
+    let endpoints = vec![endpoint.parse().unwrap()];
     let config = Config {
         endpoints,
         call_timeout: Some(Duration::from_secs(30)),
         ..Config::default()
     };
-    Client::new(config).expect("it has an endpoint")
+    Client::new(config).unwrap()
 }
 
 async fn put_and_get(writer: &Client, reader: &Client) {
-    // A read waits for a leader; a write to one that has just died would be lost.
+    // Read first, because a read waits for a leader, whereas a write forwarded to a dead leader
+    // would be lost.
     let range = pb::RangeRequest {
         key: "k".into(),
         ..pb::RangeRequest::default()
     };
-    writer
-        .range(range.clone())
-        .await
-        .expect("there is a leader");
+    writer.range(range.clone()).await.unwrap();
     let put = pb::PutRequest {
         key: "k".into(),
         value: "v".into(),
         ..pb::PutRequest::default()
     };
-    writer.put(put).await.expect("it is written");
-    let response = reader.range(range).await.expect("it is read");
+    writer.put(put).await.unwrap();
+    let response = reader.range(range).await.unwrap();
     assert_eq!(&response.kvs[0].value[..], b"v");
 }
 
 #[tokio::test]
 async fn peers_and_clients_connect_over_unix_sockets() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().unwrap();
     let socket = |name: &str| format!("unix://{}/{name}.sock", directory.path().display());
     let peers = [socket("peer0"), socket("peer1")];
     let cluster = format!("m0={},m1={}", peers[0], peers[1]);
@@ -66,7 +64,7 @@ async fn peers_and_clients_connect_over_unix_sockets() {
     members.iter_mut().for_each(Member::launch);
     members.iter().for_each(Member::wait_ready);
     put_and_get(&client(&socket("client0")), &client(&socket("client1"))).await;
-    // What a killed process leaves behind is no obstacle.
+    // Stale socket files from a killed process do not prevent a restart.
     members[0].kill();
     members[0].start();
     put_and_get(&client(&socket("client1")), &client(&socket("client0"))).await;

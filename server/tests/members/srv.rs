@@ -1,4 +1,4 @@
-//! Members that find each other in DNS.
+//! Tests of cluster discovery through DNS SRV records.
 
 use std::net::Ipv4Addr;
 
@@ -34,7 +34,7 @@ async fn srv_targets_are_sorted_by_priority_and_errors_name_the_query() {
     );
 }
 
-/// DNS in place of a list of members.
+/// Configures `member` to use `--discovery-srv` instead of `--initial-cluster`.
 fn with_srv_discovery(member: Member) -> Member {
     member.with(&["--initial-cluster", "", "--discovery-srv", "cluster.test"])
 }
@@ -51,8 +51,8 @@ async fn members_bootstrap_from_srv_records() {
     let mut zone = Zone::default();
     for (number, member) in members.iter().enumerate() {
         let host = format!("m{number}.cluster.test.");
-        let (_, port) = member.peer_url.rsplit_once(':').expect("it has a port");
-        let port = port.parse().expect("a port");
+        let (_, port) = member.peer_url.rsplit_once(':').unwrap();
+        let port = port.parse().unwrap();
         zone = zone
             .service(SERVICE, 0, &host, port)
             .host(&host, Ipv4Addr::LOCALHOST);
@@ -74,14 +74,14 @@ async fn members_bootstrap_from_srv_records() {
     }
     let request = pb::MemberListRequest { linearizable: true };
     let listed = members[0].membership().await.member_list(request).await;
-    let listed = listed.expect("it serves").into_inner().members;
+    let listed = listed.unwrap().into_inner().members;
     let mut names: Vec<_> = listed.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["m0", "m1", "m2"]);
     let url = &listed[0].peer_urls[0];
     assert!(url.contains(".cluster.test:"), "{url}");
 
-    // Who has data does not ask again.
+    // A member with existing data skips DNS discovery, so a wrong domain is harmless.
     members[1].kill();
     let restarted = members.remove(1).with(&["--discovery-srv", "nowhere.test"]);
     members.push(restarted);

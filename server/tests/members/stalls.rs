@@ -1,4 +1,4 @@
-//! A member that is held up says by what: its disk, its cluster.
+//! Tests that a stalled member reports the cause: a slow disk or a missing quorum.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -8,21 +8,21 @@ use quorate_proto::etcdserverpb as pb;
 use crate::http_endpoints::get;
 use crate::support::{Member, free_port};
 
-/// The value of a metric without labels.
+/// Scrapes `/metrics` and returns the value of the unlabeled metric `name`.
 fn metric(address: &str, name: &str) -> f64 {
     let (_, metrics_text) = get(address, "/metrics");
     let value = metrics_text
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value
-        .unwrap_or_else(|| panic!("{name} is not there"))
+        .unwrap_or_else(|| panic!("metric {name} is missing"))
         .parse()
-        .expect("it is a number")
+        .unwrap()
 }
 
 #[tokio::test]
 async fn stalled_fsync_is_logged_and_reported_in_metrics() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().unwrap();
     let library = directory.path().join("libslow_disk.so");
     let source = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -33,9 +33,9 @@ async fn stalled_fsync_is_logged_and_reported_in_metrics() {
         .arg(&library)
         .arg(source)
         .status();
-    assert!(compiled.expect("rustc compiles this, too").success());
+    assert!(compiled.unwrap().success());
     let lock_path = directory.path().join("hold");
-    let text = |path: &std::path::Path| path.to_str().expect("it is text").to_owned();
+    let text = |path: &std::path::Path| path.to_str().unwrap().to_owned();
     let mut member = Member::cluster(1)
         .remove(0)
         .with_variable("LD_PRELOAD", &text(&library))
@@ -44,8 +44,8 @@ async fn stalled_fsync_is_logged_and_reported_in_metrics() {
     let address = member.client_address();
     assert!(metric(&address, "quorate_wal_sync_in_flight_seconds") < 1.0);
 
-    let lock_file = std::fs::File::create(&lock_path).expect("it can be written");
-    lock_file.lock().expect("nobody else has it");
+    let lock_file = std::fs::File::create(&lock_path).unwrap();
+    lock_file.lock().unwrap();
     let mut kv = member.kv().await;
     let started_at = Instant::now();
     let put = tokio::spawn(async move {
@@ -59,21 +59,24 @@ async fn stalled_fsync_is_logged_and_reported_in_metrics() {
         member.wait_for_log("sync in flight for");
         member
     });
-    let member = member.await.expect("it is logged");
+    let member = member.await.unwrap();
     let in_flight_seconds = metric(&address, "quorate_wal_sync_in_flight_seconds");
     assert!(
         in_flight_seconds >= 1.0,
-        "it has lasted for {in_flight_seconds} s"
+        "the fsync has been in flight for {in_flight_seconds} s"
     );
     assert!(
         started_at.elapsed() >= Duration::from_secs(2),
-        "not for a trifle"
+        "a short stall must not be logged"
     );
     drop(lock_file);
-    let put = put.await.expect("it does not panic");
-    put.expect("the disk has answered");
+    let put = put.await.unwrap();
+    put.unwrap();
     assert!(metric(&address, "quorate_wal_sync_longest_seconds") >= 1.0);
-    assert!(member.has_logged("iostat"), "it says what to do");
+    assert!(
+        member.has_logged("iostat"),
+        "the warning suggests how to diagnose the disk"
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a member refuses to start from, and that it always ends.
+//! Tests of startup failures and of graceful shutdown.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::support::{Member, free_port};
 
-/// The log of a start that must fail.
+/// Launches the member, asserts that it exits with 1, and returns its log.
 fn failed_start_log(member: &mut Member) -> String {
     member.launch();
     let (status, log) = member.wait_exit();
@@ -18,7 +18,7 @@ fn failed_start_log(member: &mut Member) -> String {
 fn data_directory_of_a_running_member_is_locked() {
     let member = Member::alone();
     let directory = member.data_dir();
-    let directory = directory.to_str().expect("the system's names are UTF-8");
+    let directory = directory.to_str().unwrap();
     let mut duplicate = Member::cluster(1)
         .remove(0)
         .with(&["--data-dir", directory]);
@@ -33,7 +33,7 @@ fn data_directory_of_a_running_member_is_locked() {
 fn checkpoint_without_a_wal_fails_startup() {
     let mut member = Member::alone();
     assert!(member.terminate().success());
-    std::fs::remove_dir_all(member.data_dir().join("member/wal")).expect("the log is there");
+    std::fs::remove_dir_all(member.data_dir().join("member/wal")).unwrap();
     let log = failed_start_log(&mut member);
     assert!(
         log.contains("member/snap/db exists, but member/wal has no WAL"),
@@ -47,15 +47,16 @@ fn corrupt_wal_is_reported_by_name_and_not_modified() {
     assert!(member.terminate().success());
     let name = "member/wal/0000000000000000-0000000000000000.wal";
     let path = member.data_dir().join(name);
-    let mut bytes = std::fs::read(&path).expect("the log is there");
-    // Inside of the first records, which a whole member was started from.
+    let mut bytes = std::fs::read(&path).unwrap();
+    // Corrupt one of the first WAL records. Valid records follow it, so the damage is not a torn
+    // write.
     bytes[70] ^= 0xff;
-    std::fs::write(&path, &bytes).expect("the log can be written");
+    std::fs::write(&path, &bytes).unwrap();
     let log = failed_start_log(&mut member);
     assert!(log.contains(name) && log.contains("damaged"), "{log}");
     assert!(
-        std::fs::read(&path).expect("the log is there") == bytes,
-        "the log was changed"
+        std::fs::read(&path).unwrap() == bytes,
+        "the WAL was modified"
     );
 }
 
@@ -64,12 +65,8 @@ fn corrupt_checkpoint_is_reported_by_name() {
     let mut member = Member::alone();
     assert!(member.terminate().success());
     let path = member.data_dir().join("member/snap/db");
-    let length = std::fs::metadata(&path).expect("the image is there").len();
-    std::fs::write(
-        &path,
-        vec![0x5a; usize::try_from(length).expect("it is small")],
-    )
-    .expect("the image can be written");
+    let length = std::fs::metadata(&path).unwrap().len();
+    std::fs::write(&path, vec![0x5a; usize::try_from(length).unwrap()]).unwrap();
     assert!(failed_start_log(&mut member).contains("snap/db"));
 }
 
@@ -108,39 +105,27 @@ async fn open_watches_do_not_block_shutdown() {
         .await
         .watch(requests)
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
-    assert!(
-        responses
-            .message()
-            .await
-            .expect("no error")
-            .expect("an answer")
-            .created
-    );
+    assert!(responses.message().await.unwrap().unwrap().created);
     assert!(member.terminate().success());
     assert!(
         !matches!(responses.message().await, Ok(Some(_))),
-        "the stream ends with the member"
+        "the stream closes when the member exits"
     );
 }
 
 #[test]
 fn separate_wal_directory_is_used() {
-    let parent = tempfile::tempdir().expect("the system has a temporary directory");
+    let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("wal");
-    let directory = directory.to_str().expect("the system's names are UTF-8");
+    let directory = directory.to_str().unwrap();
     let mut member = Member::cluster(1).remove(0).with(&["--wal-dir", directory]);
     member.start();
     assert!(member.terminate().success());
     assert!(!member.data_dir().join("member/wal").exists());
     member.start();
-    assert!(
-        std::fs::read_dir(directory)
-            .expect("the log is there")
-            .count()
-            > 0
-    );
+    assert!(std::fs::read_dir(directory).unwrap().count() > 0);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Real `quorate` processes on real ports and directories, for tests.
+//! Test harness that runs `quorate` members and proxies as real processes, with their own ports and
+//! directories.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
@@ -14,10 +15,10 @@ use tonic::transport::Channel;
 pub(crate) use crate::ports::free_port;
 use crate::process::{Process, quorate};
 
-/// The line that a member logs when clients can come.
+/// The message that a member logs once it accepts client requests.
 const READY: &str = "ready to serve client requests";
 
-/// The binary, executed by a shell after the commands in `setup`.
+/// Returns a command that runs the shell commands in `setup` and then execs the `quorate` binary.
 pub(crate) fn quorate_after(setup: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-ec", &format!("{setup}; exec \"$0\" \"$@\"")]);
@@ -25,7 +26,8 @@ pub(crate) fn quorate_after(setup: &str) -> Command {
     shell
 }
 
-/// A `quorate` process and its directory.
+/// A member's configuration, temporary directory and, while it runs, its process. The process is
+/// killed on drop.
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) peer_url: String,
@@ -38,7 +40,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// A cluster of one, ready to serve.
+    /// Starts a single-member cluster and waits until it is ready.
     pub(crate) fn alone() -> Self {
         let mut members = Self::cluster(1);
         let mut member = members.remove(0);
@@ -46,7 +48,7 @@ impl Member {
         member
     }
 
-    /// The members of a new cluster, not started yet.
+    /// Configures the members of a new cluster without starting them.
     pub(crate) fn cluster(size: usize) -> Vec<Self> {
         let peer_urls: Vec<_> = (0..size)
             .map(|_| format!("http://127.0.0.1:{}", free_port()))
@@ -63,7 +65,8 @@ impl Member {
             .collect()
     }
 
-    /// A further member of a cluster that runs with these; it must have been added with its peer URL before it starts.
+    /// Configures a member that will join the cluster of `running`. Add its peer URL to that
+    /// cluster before starting it.
     pub(crate) fn joining(running: &[Self], number: usize) -> Self {
         let peer_url = format!("http://127.0.0.1:{}", free_port());
         let mut all: Vec<_> = running
@@ -74,7 +77,8 @@ impl Member {
         Self::new(number, peer_url, &all.join(","), "existing")
     }
 
-    /// A member of a new cluster whose members find each other by this token, with the help of a cluster that runs.
+    /// Configures a member of a new cluster that finds its peers through the discovery `token` on
+    /// `service`.
     pub(crate) fn discovering(service: &Self, number: usize, token: &str) -> Self {
         let peer_url = format!("http://127.0.0.1:{}", free_port());
         let endpoint = service.client_address();
@@ -103,7 +107,7 @@ impl Member {
             .iter()
             .flat_map(|(flag, value)| [flag.to_string(), value.to_string()])
             .collect();
-        let directory = TempDir::new().expect("the system has a temporary directory");
+        let directory = TempDir::new().unwrap();
         Self {
             name,
             peer_url,
@@ -116,14 +120,14 @@ impl Member {
         }
     }
 
-    /// Adds flags to the next start.
+    /// Appends command-line arguments for subsequent starts.
     pub(crate) fn with(mut self, arguments: &[&str]) -> Self {
         self.arguments
             .extend(arguments.iter().map(|argument| (*argument).to_owned()));
         self
     }
 
-    /// Adds a variable to the environment of the next start.
+    /// Sets an environment variable for subsequent starts.
     pub(crate) fn with_variable(mut self, name: &str, value: &str) -> Self {
         self.variables.push((name.to_owned(), value.to_owned()));
         self
@@ -135,22 +139,22 @@ impl Member {
         self
     }
 
-    /// Takes a flag back for the next start.
+    /// Removes a command-line argument for subsequent starts.
     pub(crate) fn drop_argument(&mut self, argument: &str) {
         self.arguments.retain(|known| known != argument);
     }
 
-    /// Where the member keeps its data.
+    /// Returns the member's default data directory.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.directory.path().join("data")
     }
 
-    /// Starts the process without waiting for it to serve.
+    /// Spawns the process without waiting for it to become ready.
     pub(crate) fn launch(&mut self) {
-        assert!(self.process.is_none(), "{} runs already", self.name);
+        assert!(self.process.is_none(), "{} is already running", self.name);
         let mut arguments = vec!["--data-dir".to_owned()];
-        arguments.push(self.data_dir().to_str().expect("it is text").to_owned());
-        // After it: a test may name another directory.
+        arguments.push(self.data_dir().to_str().unwrap().to_owned());
+        // The test's arguments come last, so that they can override `--data-dir`.
         arguments.extend_from_slice(&self.arguments);
         let variables = self.variables.iter().cloned();
         let mut command = self
@@ -160,20 +164,20 @@ impl Member {
         self.process = Some(Process::spawn(command.args(&arguments).envs(variables)));
     }
 
-    /// Starts the process and waits until it serves.
+    /// Spawns the process and waits until it is ready.
     pub(crate) fn start(&mut self) {
         self.launch();
         self.wait_ready();
     }
 
-    /// Waits until the process serves.
+    /// Waits until the member accepts client requests.
     pub(crate) fn wait_ready(&self) {
         self.wait_for_log(READY);
     }
 
-    /// Waits until a log line holds `text`.
+    /// Waits until a log line contains `text`.
     pub(crate) fn wait_for_log(&self, text: &str) {
-        let process = self.process.as_ref().expect("the member was started");
+        let process = self.process.as_ref().unwrap();
         assert!(
             process.log.wait_for(text),
             "{}: no line with {text:?} in\n{}",
@@ -182,92 +186,77 @@ impl Member {
         );
     }
 
-    /// Whether a line with `text` has been logged so far.
+    /// Returns whether the log so far contains `text`.
     pub(crate) fn has_logged(&self, text: &str) -> bool {
-        let process = self.process.as_ref().expect("the member was started");
+        let process = self.process.as_ref().unwrap();
         process.log.text().contains(text)
     }
 
-    /// Kills the process, as a power cut would end it but for the disk's cache.
+    /// Sends SIGKILL. This simulates a crash but not a power loss, because the page cache survives.
     pub(crate) fn kill(&mut self) {
-        let mut process = self.process.take().expect("the member was started");
-        process.child.kill().expect("it is our child");
-        process.child.wait().expect("it is our child");
+        let mut process = self.process.take().unwrap();
+        process.child.kill().unwrap();
+        process.child.wait().unwrap();
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
-        let process = self.process.as_ref().expect("the member was started");
+        let process = self.process.as_ref().unwrap();
         let id = process.child.id().to_string();
-        let status = Command::new("kill")
-            .args(["-TERM", &id])
-            .status()
-            .expect("kill exists");
-        assert!(status.success(), "the process {id} is gone already");
+        let status = Command::new("kill").args(["-TERM", &id]).status().unwrap();
+        assert!(status.success(), "process {id} has already exited");
         self.wait_exit().0
     }
 
-    /// Waits for the end; also gives all that was logged.
+    /// Waits for the process to exit, and returns its exit status and complete log.
     pub(crate) fn wait_exit(&mut self) -> (ExitStatus, String) {
-        let mut process = self.process.take().expect("the member was started");
+        let mut process = self.process.take().unwrap();
         let exited = process.log.wait_for_end();
         assert!(
             exited,
-            "{} does not end:\n{}",
+            "{} did not exit:\n{}",
             self.name,
             process.log.text()
         );
-        (
-            process.child.wait().expect("it is our child"),
-            process.log.text(),
-        )
+        (process.child.wait().unwrap(), process.log.text())
     }
 
-    /// The number of the process.
     pub(crate) fn process_id(&self) -> u32 {
-        self.process
-            .as_ref()
-            .expect("the member was started")
-            .child
-            .id()
+        self.process.as_ref().unwrap().child.id()
     }
 
-    /// `host:port` for clients.
+    /// Returns the `host:port` of the client listener.
     pub(crate) fn client_address(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// A new connection.
+    /// Opens a new gRPC connection to the member.
     pub(crate) async fn channel(&self) -> Channel {
         let url = format!("http://{}", self.client_address());
-        Channel::from_shared(url)
-            .expect("it is a URL")
-            .connect()
-            .await
-            .expect("the member serves")
+        Channel::from_shared(url).unwrap().connect().await.unwrap()
     }
 
-    /// A client of the KV service.
+    /// Returns a KV client on a new connection.
     pub(crate) async fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel().await)
     }
 
-    /// A client of the Watch service.
+    /// Returns a Watch client on a new connection.
     pub(crate) async fn watch(&self) -> WatchClient<Channel> {
         WatchClient::new(self.channel().await)
     }
 
-    /// A client of the Lease service.
+    /// Returns a Lease client on a new connection.
     pub(crate) async fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel().await)
     }
 
-    /// A client of the Cluster service.
+    /// Returns a Cluster client on a new connection.
     pub(crate) async fn membership(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel().await)
     }
 
-    /// A client of the Maintenance service.
+    /// Returns a Maintenance client on a new connection.
     pub(crate) async fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel().await)
     }
@@ -285,14 +274,15 @@ impl Drop for Member {
     }
 }
 
-/// A `quorate` process between clients and members.
+/// A running `quorate gateway` or `quorate grpc-proxy` process, killed on drop.
 pub(crate) struct Proxy {
     port: u16,
     process: Process,
 }
 
 impl Proxy {
-    /// `quorate COMMAND start` on a port of its own, with these flags; waits for a log line with `ready`.
+    /// Runs `quorate <command> start` with `flags` on a free port, and waits until a log line
+    /// contains `ready`.
     pub(crate) fn start(command: &str, flags: &[&str], ready: &str) -> Self {
         let port = free_port();
         let address = format!("127.0.0.1:{port}");
@@ -306,7 +296,7 @@ impl Proxy {
         proxy
     }
 
-    /// Waits until a log line holds `text`.
+    /// Waits until a log line contains `text`.
     pub(crate) fn wait_for_log(&self, text: &str) {
         let log = &self.process.log;
         assert!(
@@ -316,16 +306,16 @@ impl Proxy {
         );
     }
 
-    /// `host:port` for clients.
+    /// Returns the `host:port` that the proxy listens on.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// A new connection.
+    /// Opens a new gRPC connection to the proxy.
     pub(crate) async fn channel(&self) -> Channel {
         let url = format!("http://{}", self.address());
-        let endpoint = Channel::from_shared(url).expect("it is a URL");
-        endpoint.connect().await.expect("the proxy serves")
+        let endpoint = Channel::from_shared(url).unwrap();
+        endpoint.connect().await.unwrap()
     }
 }
 

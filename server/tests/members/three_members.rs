@@ -1,4 +1,4 @@
-//! A cluster of three: agreement, and what happens when one is gone.
+//! Tests of a three-member cluster: replication and the failure of one member.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -24,7 +24,7 @@ async fn a_write_to_any_member_is_read_from_every_member() {
             .await
             .put(put(format!("from-{number}")))
             .await
-            .expect("there is a quorum");
+            .unwrap();
     }
     for member in &members {
         for number in 0..3 {
@@ -42,30 +42,16 @@ async fn leases_are_served_by_followers_too() {
     let granted = lease
         .lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 9 })
         .await
-        .expect("there is a quorum");
+        .unwrap();
     assert_eq!(granted.into_inner().id, 9);
     let one = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
-    let mut renewed = lease
-        .lease_keep_alive(one)
-        .await
-        .expect("it is legal")
-        .into_inner();
-    let renewed = renewed
-        .message()
-        .await
-        .expect("no error")
-        .expect("an answer");
+    let mut renewed = lease.lease_keep_alive(one).await.unwrap().into_inner();
+    let renewed = renewed.message().await.unwrap().unwrap();
     assert_eq!((renewed.id, renewed.ttl), (9, 60));
     let time_to_live = lease
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 9, keys: false })
         .await;
-    assert_eq!(
-        time_to_live
-            .expect("there is a leader")
-            .into_inner()
-            .granted_ttl,
-        60
-    );
+    assert_eq!(time_to_live.unwrap().into_inner().granted_ttl, 60);
 }
 
 #[tokio::test]
@@ -77,11 +63,11 @@ async fn cluster_survives_a_leader_crash_and_the_old_leader_catches_up() {
         .await
         .put(put("before".to_owned()))
         .await
-        .expect("there is a quorum");
+        .unwrap();
     let old_leader = leader(&members).await;
     members[old_leader].kill();
     let other = (old_leader + 1) % 3;
-    // The first tries may meet the old leader's absence: etcd's clients see the same.
+    // Writes may fail until a new leader is elected, as they do with etcd.
     let mut kv = members[other].kv().await;
     while kv.put(put("between".to_owned())).await.is_err() {}
     members[old_leader].start();
@@ -94,7 +80,7 @@ async fn member_that_lost_its_data_does_not_bootstrap_again() {
     let mut members = Member::cluster(3);
     start(&mut members);
     members[2].kill();
-    std::fs::remove_dir_all(members[2].data_dir()).expect("the data is there");
+    std::fs::remove_dir_all(members[2].data_dir()).unwrap();
     members[2].launch();
     let (status, log) = members[2].wait_exit();
     assert_eq!(status.code(), Some(1), "{log}");

@@ -1,4 +1,5 @@
-//! What holds for one port that speaks TLS holds for all of a member's.
+//! Tests that handshake timeouts and certificate revocation apply to all of a member's TLS
+//! listeners.
 
 use quorate_net::tls::{ClientTls, TlsInfo};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -8,7 +9,8 @@ use crate::authority::Authority;
 use crate::client_security::tls_member;
 use crate::support::{Member, free_port};
 
-/// A member whose listeners are apart and all for TLS, and the addresses of those for clients: gRPC, pages, metrics.
+/// Configures a member with separate TLS listeners for gRPC, HTTP and metrics. Returns the member
+/// and those three addresses, in that order.
 fn with_separate_listeners(ca: &Authority, flags: &[&str]) -> (Member, [String; 3]) {
     let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let [http, metrics] = addresses
@@ -48,10 +50,10 @@ async fn stalled_handshake_times_out_on_every_port() {
     member.start();
     let mut stalled = Vec::new();
     for address in addresses.iter().chain([&peers]) {
-        // Nothing, and the begin of a record that never comes.
+        // Send either nothing or only the start of a TLS handshake record.
         for prefix in [&[][..], &[22, 3, 1, 2, 0, 1]] {
-            let mut stream = TcpStream::connect(address).await.expect("it listens");
-            stream.write_all(prefix).await.expect("it is open");
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(prefix).await.unwrap();
             stalled.push(stream);
         }
     }
@@ -84,13 +86,13 @@ async fn revocation_applies_to_every_client_port() {
                 key_file: ca.path(&format!("{name}.key")),
                 ..TlsInfo::default()
             };
-            let tls = ClientTls::new(&info).expect("the files are there");
+            let tls = ClientTls::new(&info).unwrap();
             let result = async {
                 let stream = TcpStream::connect(address).await?;
                 let mut stream = tls.connect("127.0.0.1", stream).await?;
                 let request = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
                 stream.write_all(request).await?;
-                // With TLS 1.3 a client learns by reading that it was refused.
+                // In TLS 1.3, a client learns that its certificate was rejected only when it reads.
                 stream.read_u8().await
             };
             let result = result.await;

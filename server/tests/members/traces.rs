@@ -1,4 +1,4 @@
-//! Traces of calls, as a collector gets them.
+//! Tests of OpenTelemetry tracing, against a fake OTLP collector.
 
 use std::sync::{Arc, Mutex};
 
@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::support::Member;
 
-/// Keeps what it is sent.
+/// A fake OTLP collector that stores every export request.
 #[derive(Clone, Default)]
 struct Collector {
     exports: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
@@ -33,7 +33,7 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut exports = self.exports.lock().expect("no holder panics");
+        let mut exports = self.exports.lock().unwrap();
         exports.push(request.into_inner());
         self.exported.notify_one();
         Ok(Response::new(ExportTraceServiceResponse::default()))
@@ -41,12 +41,10 @@ impl TraceService for Collector {
 }
 
 impl Collector {
-    /// One that listens, and where.
+    /// Starts a collector on a free port, and returns it with its address.
     async fn start() -> (Self, String) {
-        let listener = TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("there is a port");
-        let address = listener.local_addr().expect("it is bound").to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
         let collector = Self::default();
         let server = tonic::transport::Server::builder()
             .add_service(TraceServiceServer::new(collector.clone()));
@@ -54,32 +52,32 @@ impl Collector {
         (collector, address)
     }
 
-    /// All spans, by name and in the order of their end.
+    /// Returns all spans received so far, in the order in which they ended.
     fn spans(&self) -> Vec<Span> {
-        let exports = self.exports.lock().expect("no holder panics");
+        let exports = self.exports.lock().unwrap();
         let scopes = exports.iter().flat_map(|request| &request.resource_spans);
         let scopes = scopes.flat_map(|resource| &resource.scope_spans);
         scopes.flat_map(|scope| scope.spans.clone()).collect()
     }
 
-    /// Waits until so many spans of calls have come.
+    /// Waits until at least `count` RPC spans have arrived.
     async fn wait_for(&self, count: usize) {
         while self.rpc_spans().len() < count {
             self.exported.notified().await;
         }
     }
 
-    /// The spans of calls themselves.
+    /// Returns the spans of whole RPCs, without their child spans.
     fn rpc_spans(&self) -> Vec<Span> {
         let is_rpc = |span: &Span| span.name.contains('/');
         self.spans().into_iter().filter(is_rpc).collect()
     }
 
-    /// What the member says of itself.
+    /// Returns the resource attributes that identify the member.
     fn resource(&self) -> Vec<(String, String)> {
-        let exports = self.exports.lock().expect("no holder panics");
+        let exports = self.exports.lock().unwrap();
         let resource = exports[0].resource_spans[0].resource.clone();
-        sorted_attributes(&resource.expect("it is said").attributes)
+        sorted_attributes(&resource.unwrap().attributes)
     }
 }
 
@@ -119,7 +117,7 @@ fn traced_member(address: &str, rate: &str) -> Member {
 const TRACE_ID: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT_SPAN_ID: &str = "b7ad6b7169203331";
 
-/// A put whose caller is traced, is not, or says nothing.
+/// Sends a put whose `traceparent` header has the given `sampled` flag. `None` omits the header.
 async fn put(member: &Member, sampled: Option<bool>) {
     let mut request = Request::new(pb::PutRequest {
         key: Bytes::from_static(b"k"),
@@ -127,10 +125,10 @@ async fn put(member: &Member, sampled: Option<bool>) {
     });
     if let Some(sampled) = sampled {
         let parent = format!("00-{TRACE_ID}-{PARENT_SPAN_ID}-0{}", u8::from(sampled));
-        let parent = parent.parse().expect("it is ASCII");
+        let parent = parent.parse().unwrap();
         request.metadata_mut().insert("traceparent", parent);
     }
-    member.kv().await.put(request).await.expect("it is legal");
+    member.kv().await.put(request).await.unwrap();
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -144,9 +142,9 @@ async fn zero_sampling_rate_traces_only_sampled_callers_and_propagates_context()
     put(&member, None).await;
     put(&member, Some(false)).await;
     put(&member, Some(true)).await;
-    // What waits is sent before the end.
+    // The member flushes buffered spans on shutdown.
     let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.expect("no assertion fails").success());
+    assert!(exit_status.unwrap().success());
     let spans = collector.spans();
     let [inner, span] = &spans[..] else {
         panic!("{spans:?}")
@@ -159,7 +157,7 @@ async fn zero_sampling_rate_traces_only_sampled_callers_and_propagates_context()
         [("key".into(), "k".into())]
     );
     assert_eq!(span.name, "etcdserverpb.KV/Put");
-    assert_eq!(span.kind, 2, "of a server");
+    assert_eq!(span.kind, 2, "the span kind is SERVER");
     assert_eq!(
         (hex(&span.trace_id), hex(&span.parent_span_id)),
         (TRACE_ID.to_owned(), PARENT_SPAN_ID.to_owned())
@@ -191,8 +189,8 @@ async fn sampling_rate_applies_without_a_parent_and_spans_carry_the_status_code(
     put(&member, Some(false)).await;
     let revoke = pb::LeaseRevokeRequest { id: 7 };
     let rejected = member.lease().await.lease_revoke(revoke).await;
-    rejected.expect_err("there is no such lease");
-    // A stream that its client leaves was cancelled.
+    rejected.unwrap_err();
+    // A stream that the client drops is traced with the status `CANCELLED`.
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     let create = pb::WatchCreateRequest {
         key: Bytes::from_static(b"k"),
@@ -201,20 +199,20 @@ async fn sampling_rate_applies_without_a_parent_and_spans_carry_the_status_code(
     let create = pb::WatchRequest {
         request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
     };
-    sender.send(create).await.expect("there is room");
+    sender.send(create).await.unwrap();
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
     let mut events = member
         .watch()
         .await
         .watch(requests)
         .await
-        .expect("it is legal")
+        .unwrap()
         .into_inner();
-    events.message().await.expect("it is created");
+    events.message().await.unwrap();
     drop((sender, events));
     collector.wait_for(3).await;
     let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.expect("no assertion fails").success());
+    assert!(exit_status.unwrap().success());
 
     let mut actual: Vec<_> = collector
         .rpc_spans()
@@ -224,7 +222,7 @@ async fn sampling_rate_applies_without_a_parent_and_spans_carry_the_status_code(
             let code = codes
                 .iter()
                 .find(|(key, _)| key == "rpc.response.status_code");
-            (span.name.clone(), code.expect("each has one").1.clone())
+            (span.name.clone(), code.unwrap().1.clone())
         })
         .collect();
     actual.sort();
@@ -250,15 +248,15 @@ async fn data_operations_have_spans_with_etcd_attributes() {
     };
     let mut lease = member.lease().await;
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
-    let id = lease.lease_grant(grant).await.expect("it is legal");
+    let id = lease.lease_grant(grant).await.unwrap();
     let id = id.into_inner().id;
     let (sender, requests) = tokio::sync::mpsc::channel(1);
     let renewal = pb::LeaseKeepAliveRequest { id };
-    sender.send(renewal).await.expect("there is room");
+    sender.send(renewal).await.unwrap();
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
-    let renewals = lease.lease_keep_alive(requests).await.expect("it is legal");
+    let renewals = lease.lease_keep_alive(requests).await.unwrap();
     let renewed = renewals.into_inner().message().await;
-    renewed.expect("nothing fails").expect("it is renewed");
+    renewed.unwrap().unwrap();
     let mut kv = member.kv().await;
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -270,24 +268,20 @@ async fn data_operations_have_spans_with_etcd_attributes() {
         }],
         failure: Vec::new(),
     };
-    kv.txn(txn).await.expect("it is legal");
+    kv.txn(txn).await.unwrap();
     let range = pb::RangeRequest {
         key: Bytes::from_static(b"a"),
         range_end: Bytes::from_static(b"z"),
         limit: 3,
         ..Default::default()
     };
-    kv.range(range.clone()).await.expect("it is legal");
-    let mut chunks = kv
-        .range_stream(range)
-        .await
-        .expect("it is legal")
-        .into_inner();
-    while chunks.message().await.expect("nothing fails").is_some() {}
+    kv.range(range.clone()).await.unwrap();
+    let mut chunks = kv.range_stream(range).await.unwrap().into_inner();
+    while chunks.message().await.unwrap().is_some() {}
     drop((sender, chunks));
     collector.wait_for(5).await;
     let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.expect("no assertion fails").success());
+    assert!(exit_status.unwrap().success());
 
     let spans = collector.spans();
     let inner = spans.iter().filter(|span| !span.name.contains('/'));
@@ -324,5 +318,5 @@ async fn unreachable_collector_does_not_block_requests_or_shutdown() {
         put(&member, None).await;
     }
     let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.expect("no assertion fails").success());
+    assert!(exit_status.unwrap().success());
 }

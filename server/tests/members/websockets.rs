@@ -1,4 +1,4 @@
-//! The JSON gateway by websocket, with a client library that knows nothing of this server.
+//! Tests of the JSON gateway over WebSocket, using an independent client library.
 
 use std::time::Duration;
 
@@ -16,23 +16,23 @@ use crate::authority::Authority;
 use crate::client_security;
 use crate::support::Member;
 
-/// Longer than anything takes on a busy machine.
+/// Generous timeout that no operation should reach, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A conversation on a path; the protocol may carry a token.
+/// Performs the WebSocket handshake for `path`. The optional `header` can carry an auth token.
 async fn open<S>(stream: S, path: &str, header: Option<(&'static str, &str)>) -> WebSocketStream<S>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut request = format!("ws://localhost{path}")
         .into_client_request()
-        .expect("it is a URL");
+        .unwrap();
     if let Some((name, value)) = header {
-        let value = value.parse().expect("it is ASCII");
+        let value = value.parse().unwrap();
         request.headers_mut().insert(name, value);
     }
     let handshake = client_async(request, stream).await;
-    handshake.expect("the member shakes hands").0
+    handshake.unwrap().0
 }
 
 async fn dial(member: &Member, path: &str) -> WebSocketStream<TcpStream> {
@@ -41,7 +41,7 @@ async fn dial(member: &Member, path: &str) -> WebSocketStream<TcpStream> {
 
 async fn tcp(member: &Member) -> TcpStream {
     let connected = TcpStream::connect(member.client_address()).await;
-    connected.expect("the member listens")
+    connected.unwrap()
 }
 
 async fn send_json<S>(socket: &mut WebSocketStream<S>, message: Value)
@@ -49,19 +49,19 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let message = Message::text(message.to_string());
-    socket.send(message).await.expect("it is heard");
+    socket.send(message).await.unwrap();
 }
 
-/// The next message; nothing once the member has said goodbye.
+/// Returns the next text message as JSON, or `None` once the member has closed the WebSocket.
 async fn receive_json<S>(socket: &mut WebSocketStream<S>) -> Option<Value>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     loop {
         let received = tokio::time::timeout(TIMEOUT, socket.next());
-        match received.await.expect("something is said in time")? {
+        match received.await.unwrap()? {
             Ok(Message::Text(text)) => {
-                return Some(serde_json::from_str(&text).expect("it is JSON"));
+                return Some(serde_json::from_str(&text).unwrap());
             }
             Ok(Message::Close(_)) | Err(Error::ConnectionClosed) => return None,
             other => assert!(other.is_ok(), "{other:?}"),
@@ -78,28 +78,28 @@ async fn watch_sends_one_message_per_change() {
     let member = Member::alone();
     let mut watch = dial(&member, "/v3/watch").await;
     send_json(&mut watch, json!({"create_request": {"key": "a2V5"}})).await;
-    let created = receive_json(&mut watch).await.expect("an answer");
+    let created = receive_json(&mut watch).await.unwrap();
     assert_eq!(created["result"]["created"], true, "{created}");
     for number in 1..=3 {
         let mut writer = dial(&member, "/v3/kv/put").await;
         send_json(&mut writer, put("a2V5")).await;
-        let written = receive_json(&mut writer).await.expect("an answer");
+        let written = receive_json(&mut writer).await.unwrap();
         let revision = &written["header"]["revision"];
-        let notification = receive_json(&mut watch).await.expect("an event");
+        let notification = receive_json(&mut watch).await.unwrap();
         let event = &notification["result"]["events"][0]["kv"];
         assert_eq!(&event["mod_revision"], revision, "{notification}");
         assert_eq!(event["version"], number.to_string(), "{notification}");
         assert_eq!(
             receive_json(&mut writer).await,
             None,
-            "one answer and no more"
+            "a unary call has exactly one response"
         );
     }
-    // A client that asks for more on the same stream is answered there.
+    // A further request on the same stream gets its response on that stream.
     send_json(&mut watch, json!({"progress_request": {}})).await;
-    let progress = receive_json(&mut watch).await.expect("an answer");
+    let progress = receive_json(&mut watch).await.unwrap();
     assert_eq!(progress["result"]["watch_id"], "-1", "{progress}");
-    watch.close(None).await.expect("it is heard");
+    watch.close(None).await.unwrap();
     assert_eq!(receive_json(&mut watch).await, None);
 }
 
@@ -108,11 +108,11 @@ async fn lease_renewals_share_one_stream() {
     let member = Member::alone();
     let mut grant = dial(&member, "/v3/lease/grant").await;
     send_json(&mut grant, json!({"TTL": 600, "ID": 7})).await;
-    receive_json(&mut grant).await.expect("an answer");
+    receive_json(&mut grant).await.unwrap();
     let mut renewals = dial(&member, "/v3beta/lease/keepalive").await;
     for (id, ttl) in [("7", Some("600")), ("8", None), ("7", Some("600"))] {
         send_json(&mut renewals, json!({"ID": id})).await;
-        let renewed = receive_json(&mut renewals).await.expect("an answer");
+        let renewed = receive_json(&mut renewals).await.unwrap();
         assert_eq!(renewed["result"]["ID"], id);
         let actual_ttl = renewed["result"].get("TTL").and_then(Value::as_str);
         assert_eq!(actual_ttl, ttl, "{renewed}");
@@ -122,15 +122,13 @@ async fn lease_renewals_share_one_stream() {
 #[tokio::test]
 async fn token_is_accepted_as_a_subprotocol_or_a_cookie() {
     let member = Member::alone();
-    auth::set_up(&member)
-        .await
-        .expect("nobody is asked for yet");
+    auth::set_up(&member).await.unwrap();
     let alice = auth::login(&member, "alice", "ap").await;
-    let alice = alice.expect("the password is right");
+    let alice = alice.unwrap();
     let range_with_header = async |header: Option<(&'static str, &str)>| {
         let mut socket = open(tcp(&member).await, "/v3/kv/range", header).await;
         send_json(&mut socket, json!({"key": "aw=="})).await;
-        receive_json(&mut socket).await.expect("an answer")
+        receive_json(&mut socket).await.unwrap()
     };
     let protocol = "sec-websocket-protocol";
     let rejected = range_with_header(None).await;
@@ -141,7 +139,8 @@ async fn token_is_accepted_as_a_subprotocol_or_a_cookie() {
     let invented = range_with_header(Some(("cookie", "token=invented.1"))).await;
     assert_eq!(invented["message"], "etcdserver: invalid auth token");
 
-    // The client's library insists on an answer to its protocols, so it hears which one was taken.
+    // The client library fails the handshake unless the server selects one of the offered
+    // subprotocols.
     let bearer = format!("Bearer, {alice}");
     let allowed = range_with_header(Some((protocol, &bearer))).await;
     assert!(allowed.get("header").is_some(), "{allowed}");
@@ -151,13 +150,13 @@ async fn token_is_accepted_as_a_subprotocol_or_a_cookie() {
 async fn invalid_request_gets_an_error_before_the_close() {
     let member = Member::alone();
     let mut unknown = dial(&member, "/v3/nothing").await;
-    let rejected = receive_json(&mut unknown).await.expect("an answer");
+    let rejected = receive_json(&mut unknown).await.unwrap();
     assert_eq!(rejected["message"], "Not Found");
     assert_eq!(receive_json(&mut unknown).await, None);
     let mut malformed = dial(&member, "/v3/kv/range").await;
     let sent = malformed.send(Message::text("nonsense")).await;
-    sent.expect("it is heard");
-    let rejected = receive_json(&mut malformed).await.expect("an answer");
+    sent.unwrap();
+    let rejected = receive_json(&mut malformed).await.unwrap();
     assert_eq!(rejected["code"], 3, "{rejected}");
     assert_eq!(receive_json(&mut malformed).await, None);
 }
@@ -171,12 +170,12 @@ async fn websocket_works_over_tls_and_does_not_block_shutdown() {
         trusted_ca_file: ca.certificate(),
         ..TlsInfo::default()
     };
-    let tls = ClientTls::new(&info).expect("the files are there");
+    let tls = ClientTls::new(&info).unwrap();
     let stream = tls.connect("127.0.0.1", tcp(&member).await).await;
-    let stream = stream.expect("it shakes hands");
+    let stream = stream.unwrap();
     let mut watch = open(stream, "/v3/watch", None).await;
     send_json(&mut watch, json!({"create_request": {"key": "a2V5"}})).await;
-    let created = receive_json(&mut watch).await.expect("an answer");
+    let created = receive_json(&mut watch).await.unwrap();
     assert_eq!(created["result"]["created"], true, "{created}");
     assert!(member.terminate().success());
 }

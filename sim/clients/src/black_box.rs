@@ -1,8 +1,10 @@
-//! What clients saw as a history that is judged from outside, without the log (`quorate_sim::history`).
+//! Converts the client history for the black-box linearizability checker (`quorate_sim::history`),
+//! which does not see the Raft log.
 //!
-//! A history knows conditions on the revision of a key, and nothing of leases. So keys with leases are left out, and a
-//! transaction with another condition is told by what it did: the list that was chosen, or either of them if nobody
-//! knows. That explains no more than the transaction itself would forbid, and the log's judge looks at the condition.
+//! That checker supports only comparisons of a key's `mod_revision`, and has no model of leases.
+//! Keys with leases are therefore omitted. A transaction with any other comparison is recorded as
+//! the branch that it executed, or as both branches with unknown outcomes if the client got no
+//! response. This only weakens the check, and the log-based checker still verifies the comparison.
 
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb as pb;
@@ -12,10 +14,10 @@ use quorate_sim::history::{History, Operation};
 
 use crate::history::{Call, CallResponse, Outcome, Request};
 
-/// The keys that callers share begin so.
+/// Prefix of the keys that the key-value clients share. Puts to other keys are omitted.
 const CHECKED_PREFIX: &[u8] = b"k";
 
-/// The history of these calls.
+/// Converts `calls` to the black-box checker's history format.
 pub fn history(calls: &[Call]) -> History {
     History(calls.iter().flat_map(operations).collect())
 }
@@ -24,7 +26,7 @@ fn operations(call: &Call) -> Vec<Operation> {
     let response = match &call.outcome {
         Outcome::Answered(response) => Some(response),
         Outcome::Unknown(_) => None,
-        // It was not done, and never will be.
+        // The request definitely had no effect.
         Outcome::NotSent | Outcome::Refused(_) => return Vec::new(),
     };
     let mut request = pb::InternalRaftRequest::default();
@@ -72,12 +74,13 @@ fn write_operation(
     call_response: Option<&CallResponse>,
 ) -> Operation {
     let operation = operation(call.client, call.invoked, request);
-    let operation = operation.expect("writes of one key and transactions of such");
+    let operation = operation.expect("workload writes are expressible as history operations");
     let response = match call_response {
         Some(CallResponse::Put(put)) => Response::Put(put.clone()),
         Some(CallResponse::Delete(delete)) => Response::DeleteRange(delete.clone()),
         Some(CallResponse::Txn(txn)) => Response::Txn(pb::TxnResponse {
-            // A list without conditions has been chosen by its success.
+            // A transaction without comparisons always succeeds, even if its operations came from
+            // the original failure branch.
             succeeded: txn.succeeded || operation.compares.is_empty(),
             ..txn.clone()
         }),
@@ -86,7 +89,8 @@ fn write_operation(
     with_response(operation, call.returned, &response)
 }
 
-/// The transaction with conditions that a history knows, or without any if it is known what was chosen.
+/// Returns `txn` if the black-box checker supports its comparisons, and otherwise the executed
+/// branch as an unconditional transaction. Returns `None` if that branch is unknown.
 fn simplify_txn(
     txn: &pb::TxnRequest,
     call_response: Option<&CallResponse>,

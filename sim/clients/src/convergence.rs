@@ -1,4 +1,5 @@
-//! The end of a run: all is healed, clients have ended, and members must come to rest and be equal.
+//! Final checks of a run. After faults heal and clients stop, all members must accept writes and
+//! converge on the same state.
 
 use std::time::Duration;
 
@@ -13,28 +14,29 @@ use crate::checker::{LogChecker, MISSED_EVENT};
 pub use crate::compat::convergence::*;
 use crate::recorder::HistoryRecorder;
 
-/// How long members may take.
+/// The deadline and polling intervals for the final checks.
 #[derive(Clone, Copy, Debug)]
 pub struct ConvergenceTimeouts {
-    /// When everything must be as it should be.
+    /// The time by which all members must have converged.
     pub deadline: Instant,
-    /// Between two looks at what has not settled yet.
+    /// The interval between retries of a request or check that has not succeeded yet.
     pub look: Duration,
-    /// For so long nothing may have changed.
+    /// How long the members' indexes must stay unchanged to count as converged.
     pub rest: Duration,
 }
 
-/// A member, with a client of it alone.
+/// A member's name and a client that connects only to that member.
 #[derive(Debug)]
 pub struct MemberClient {
-    /// What people call it.
+    /// The member's name in failure reports.
     pub name: String,
-    /// The client.
+    /// A client whose only endpoint is this member.
     pub client: Client,
 }
 
 impl ConvergenceTimeouts {
-    /// A violation if it has ended.
+    /// Returns a `converge.live` violation with the message from `describe` if the deadline has
+    /// passed.
     pub fn check(&self, describe: impl FnOnce() -> String) -> Result<(), Violation> {
         if Instant::now() < self.deadline {
             return Ok(());
@@ -43,7 +45,8 @@ impl ConvergenceTimeouts {
     }
 }
 
-/// Waits until every member takes a write, then until all have applied the same and no lease is left. Gives the index.
+/// Waits until every member accepts a write, all members have the same applied index, and no lease
+/// remains. Returns that index.
 pub async fn wait_for_convergence(
     members: &[MemberClient],
     timeouts: &ConvergenceTimeouts,
@@ -82,7 +85,7 @@ pub async fn wait_for_convergence(
             Some(*member) == first && member.0 == member.1 && member.2 == 0
         };
         let all_equal = progress.len() == members.len() && progress.iter().all(is_converged);
-        // Twice the same, with all calls at an end in between.
+        // Require the same result in two consecutive polls, so requests in flight can finish.
         if all_equal && previous == progress {
             return Ok(first.map_or(0, |(_, applied, _)| applied));
         }
@@ -103,7 +106,7 @@ pub async fn wait_for_convergence(
     }
 }
 
-/// The last index that any member has committed.
+/// Returns the highest commit index that any member reports.
 pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
     let mut newest = 0;
     for MemberClient { client, .. } in members {
@@ -113,7 +116,7 @@ pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
     newest
 }
 
-/// Judges what members hold at the end and what clients saw.
+/// Checks each member's final keys, leases and `HashKV`, then the recorded client history.
 pub async fn check_final_state(
     checker: &mut LogChecker,
     members: &[MemberClient],
@@ -161,7 +164,7 @@ pub async fn check_final_state(
     loop {
         let history = recorder.history().clone();
         match checker.check(&history) {
-            // A watcher may need a moment to connect again.
+            // The event may still arrive: the watcher may be reconnecting.
             Err(violation)
                 if violation.property == "watch.delivery"
                     && violation.detail.starts_with(MISSED_EVENT)
@@ -174,7 +177,8 @@ pub async fn check_final_state(
     }
 }
 
-/// `HashKV` of all members must be the same, once all have done a compaction's work.
+/// Checks that all members return the same `HashKV`, after waiting for their compact revisions to
+/// match.
 async fn compare_hashes(
     checker: &mut LogChecker,
     members: &[MemberClient],

@@ -1,52 +1,53 @@
-//! What clients asked and what they were told, with the times of both.
+//! The client history: every request and response, with its invocation and completion time.
 
 pub use crate::compat::history::*;
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb;
 
-/// One call of a client.
+/// One client request and its outcome.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The client that made it.
+    /// The number of the client that made the call.
     pub client: u64,
-    /// When it was made, in nanoseconds since the run began.
+    /// The invocation time, in nanoseconds since the start of the run.
     pub invoked: u64,
-    /// When it ended.
+    /// The completion time, in nanoseconds since the start of the run.
     pub returned: u64,
-    /// What was asked.
+    /// The request that the client issued.
     pub request: Request,
-    /// How it ended.
+    /// The response or error that the client received.
     pub outcome: Outcome,
 }
 
-/// What was asked.
+/// A request that a workload client can issue.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
-    /// A put, whose value no other put has.
+    /// A `Put`. Every put in a run writes a unique value.
     Put(pb::PutRequest),
-    /// A deletion.
+    /// A `DeleteRange`.
     Delete(pb::DeleteRangeRequest),
-    /// A transaction.
+    /// A `Txn`.
     Txn(pb::TxnRequest),
-    /// A read.
+    /// A `Range` read.
     Range(pb::RangeRequest),
-    /// A compaction.
+    /// A `Compact` request.
     Compact(pb::CompactionRequest),
-    /// A lease is granted.
+    /// A `LeaseGrant`.
     Grant(pb::LeaseGrantRequest),
-    /// A lease is ended.
+    /// A `LeaseRevoke`.
     Revoke(pb::LeaseRevokeRequest),
-    /// A lease is kept alive.
+    /// A `LeaseKeepAlive` for the lease with this ID.
     KeepAlive(i64),
-    /// A lock is wanted.
+    /// A `Lock` request to the lock service.
     Lock(v3lockpb::LockRequest),
-    /// A lock is given back.
+    /// An `Unlock` request to the lock service.
     Unlock(v3lockpb::UnlockRequest),
 }
 
 impl Request {
-    /// What of it goes through the log as it is, if anything does.
+    /// Returns the Raft proposal that carries this request unchanged, or `None` for reads,
+    /// keep-alives and lock requests.
     pub fn proposal(&self) -> Option<pb::InternalRaftRequest> {
         let mut proposal = pb::InternalRaftRequest::default();
         match self.clone() {
@@ -62,33 +63,33 @@ impl Request {
     }
 }
 
-/// What a call was told.
+/// A successful response to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum CallResponse {
-    /// Of a put.
+    /// The response to a put.
     Put(pb::PutResponse),
-    /// Of a deletion.
+    /// The response to a delete.
     Delete(pb::DeleteRangeResponse),
-    /// Of a transaction.
+    /// The response to a transaction.
     Txn(pb::TxnResponse),
-    /// Of a read.
+    /// The response to a range read.
     Range(pb::RangeResponse),
-    /// Of a compaction.
+    /// The response to a compaction.
     Compact(pb::CompactionResponse),
-    /// Of a grant.
+    /// The response to a lease grant.
     Grant(pb::LeaseGrantResponse),
-    /// Of a revocation.
+    /// The response to a lease revocation.
     Revoke(pb::LeaseRevokeResponse),
-    /// Of a renewal: the TTL, 0 if there is no such lease.
+    /// The renewed TTL in seconds, or 0 if the lease does not exist.
     KeepAlive(i64),
-    /// The lock is held, by this key.
+    /// The response to a lock request, with the key that holds the lock.
     Lock(v3lockpb::LockResponse),
-    /// It is given back.
+    /// The response to an unlock request.
     Unlock(v3lockpb::UnlockResponse),
 }
 
 impl CallResponse {
-    /// The header, which all but renewals have.
+    /// Returns the response header. Keep-alives are recorded without one.
     pub fn header(&self) -> Option<&pb::ResponseHeader> {
         match self {
             Self::Put(response) => response.header.as_ref(),
@@ -104,7 +105,8 @@ impl CallResponse {
         }
     }
 
-    /// What the log's entry came to, if the call has one.
+    /// Converts this response to the result of applying the request's Raft entry. Returns `None`
+    /// for reads, keep-alives and lock requests.
     pub fn into_applied_response(self) -> Option<Response> {
         Some(match self {
             Self::Put(response) => Response::Put(response),
@@ -117,43 +119,44 @@ impl CallResponse {
         })
     }
 
-    /// The revision in its header; 0 without one.
+    /// Returns the revision in the response header, or 0 if there is no header.
     pub fn revision(&self) -> i64 {
         self.header().map_or(0, |header| header.revision)
     }
 }
 
-/// How a call ended.
+/// The outcome of a call, as far as the client can know it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// With an answer.
+    /// The call succeeded with this response.
     Answered(CallResponse),
-    /// No server was asked.
+    /// The client could not connect, so no server received the request.
     NotSent,
-    /// Refused, by the server's own words.
+    /// The server rejected the request with this message, so it definitely had no effect.
     Refused(String),
-    /// What became of it is not known.
+    /// The call failed with this error, and may or may not have taken effect.
     Unknown(String),
 }
 
-/// One watcher, over all its streams.
+/// The responses that one watch client received, across all its reconnections.
 #[derive(Clone, Debug)]
 pub struct WatchHistory {
-    /// The client that watches.
+    /// The number of the watch client.
     pub client: u64,
-    /// What it asked for at first.
+    /// The client's initial watch request.
     pub request: pb::WatchCreateRequest,
-    /// All that it was told, in order, and when; a new watcher follows where one was cancelled.
+    /// All responses in order, each with its arrival time in nanoseconds. After a cancellation, the
+    /// list continues with the responses of the replacement watch.
     pub responses: Vec<(u64, pb::WatchResponse)>,
-    /// The revision up to which it has been told everything.
+    /// The revision up to which the client has received every event.
     pub reached: i64,
 }
 
-/// Everything that happened on the clients' side.
+/// Everything that the clients observed during a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Calls, in the order of their ends.
+    /// All calls, in order of completion.
     pub calls: Vec<Call>,
-    /// Watchers.
+    /// The responses of each watch client.
     pub watches: Vec<WatchHistory>,
 }

@@ -1,5 +1,5 @@
-//! Clients that read and write: puts, deletions, transactions, reads and compactions, one after the other, through the
-//! client library as any program would.
+//! Key-value workload. Each client issues random puts, deletes, transactions, reads and
+//! compactions, one at a time, through the client library.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::history::{CallResponse, Outcome, Request};
 use crate::recorder::HistoryRecorder;
 use crate::workload::{ClientWorkload, RequestMix};
 
-/// After a call that no member took.
+/// Delay before a client's next request after a failed one.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 struct KvClient<'w> {
@@ -29,11 +29,11 @@ struct KvClient<'w> {
     mix: RequestMix,
     keys: u64,
     value_bytes_max: u64,
-    /// The newest revision that it has seen.
+    /// The highest revision that this client has seen in a response.
     revision: i64,
 }
 
-/// Reads and writes until the load ends.
+/// Runs one key-value client until the workload is stopped.
 pub async fn run_kv_client(
     recorder: Arc<HistoryRecorder>,
     workload: Arc<ClientWorkload>,
@@ -96,7 +96,7 @@ impl KvClient<'_> {
                 Request::Compact(compact) => {
                     client.compact(compact).await.map(CallResponse::Compact)
                 }
-                _ => unreachable!("callers have neither leases nor locks"),
+                _ => unreachable!("key-value clients generate no lease or lock requests"),
             }
         };
         let outcome = self
@@ -113,7 +113,8 @@ impl KvClient<'_> {
         Bytes::from(format!("k{:02}", self.stream.below(self.keys)))
     }
 
-    /// A value that no other client ever writes.
+    /// Returns a value that is unique to this client and call, so the checker can identify the
+    /// write.
     fn value(&mut self) -> Bytes {
         let mut value = format!("c{}-{}", self.number, self.calls).into_bytes();
         let padding = self.stream.below(self.value_bytes_max) as usize;
@@ -143,7 +144,8 @@ impl KvClient<'_> {
         }
     }
 
-    /// A compare-and-swap: on the revision it has seen last, or on existence.
+    /// Returns a compare-and-swap that tests either the key's `mod_revision` against the last
+    /// revision seen, or the key's existence.
     fn sample_txn(&mut self) -> pb::TxnRequest {
         let put = self.sample_put();
         let (target, target_union) = if self.stream.chance(500_000) {

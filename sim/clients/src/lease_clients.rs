@@ -1,4 +1,5 @@
-//! Clients with leases: tenants put keys on theirs and keep them alive for a while; holders hold a lock by theirs.
+//! Lease and lock workloads. Lease clients attach a key to a lease and renew it a few times. Lock
+//! clients use their leases to compete for one lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::kv_clients::RETRY_DELAY;
 use crate::recorder::HistoryRecorder;
 use crate::workload::ClientWorkload;
 
-/// The lock that all holders want.
+/// The name of the lock that all lock clients compete for.
 const LOCK: &[u8] = b"lock";
 
 struct LeaseClient<'w> {
@@ -76,7 +77,8 @@ impl<'w> LeaseClient<'w> {
             .await;
     }
 
-    /// Renews a lease a few times through one stream; one that breaks ends it.
+    /// Renews a lease over one keep-alive stream, once after each of `delays`. Stops at the first
+    /// failure.
     async fn keep_alive(&mut self, id: i64, delays: &[Duration]) {
         let (requests, receiver) = mpsc::channel(4);
         let opening = timeout(
@@ -89,7 +91,7 @@ impl<'w> LeaseClient<'w> {
         for delay in delays {
             sleep(*delay).await;
             let renewal = async {
-                // A stream that has ended says so in its answers.
+                // Ignore send errors: a closed stream is reported when the response is read.
                 let _ = requests.send(pb::LeaseKeepAliveRequest { id }).await;
                 let received = timeout(Duration::from_secs(3), responses.message()).await;
                 let response = received.map_err(|_| ClientError::Deadline)??;
@@ -108,7 +110,7 @@ impl<'w> LeaseClient<'w> {
     }
 }
 
-/// Holds leases until the load ends.
+/// Repeatedly grants a lease, attaches a key and renews the lease, until the workload is stopped.
 pub async fn run_lease_client(
     recorder: Arc<HistoryRecorder>,
     workload: Arc<ClientWorkload>,
@@ -147,7 +149,8 @@ pub async fn run_lease_client(
     }
 }
 
-/// Holds a lock now and then until the load ends, by the server's own lock service.
+/// Repeatedly acquires and releases the lock through the server's lock service, until the workload
+/// is stopped.
 pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, number: u64) {
     let mut lease_client = LeaseClient::new(&recorder, number);
     while recorder.is_running() {
@@ -175,7 +178,7 @@ pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, 
         let delays = vec![hold / renewals as u32; renewals];
         lease_client.keep_alive(lease, &delays).await;
         if lease_client.stream.chance(work.silent_ppm) {
-            continue; // Its lease must end by itself.
+            continue; // Abandon the lock, so the lease must expire.
         }
         let request = UnlockRequest { key: locked.key };
         let unlocking = async {

@@ -1,10 +1,12 @@
-//! What clients of whole members do and see, and whether it is as it should be: the same where the members are simulated
-//! (`sim/shell`) and where they are real processes (`sim/real`).
+//! Workload clients, a history recorder and checkers for clusters that are reached through sockets.
+//! The madsim tier (`sim/shell`) and the real-process tier (`sim/real`) share this crate.
 //!
 //! ```text
-//!   scenario ─► Crowd ─► callers, tenants, watchers ──over the client library──► members
-//!                  Witness ◄──calls, answers, events──┘                             │
-//!   Judge ◄── history ──┘              the log that members have written ◄──────────┘
+//!   scenario ─► ClientWorkload ─► KV, lease and watch clients ──client library──► members
+//!             HistoryRecorder ◄──requests, responses, events──┘                      │
+//!   LogChecker ◄── history ──┘                                                       │
+//!        ▲                                                                           │
+//!        └───────────────────────────── Raft logs ───────────────────────────────────┘
 //! ```
 #![forbid(unsafe_code)]
 

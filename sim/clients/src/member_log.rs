@@ -1,4 +1,4 @@
-//! What members have appended to their logs, and the committed log that follows from it.
+//! Reconstructs the committed Raft log from the entries that each member has appended.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,20 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Entry;
 use quorate_sim::check::Violation;
 
-/// What one member has appended.
+/// The Raft log entries that one member has appended.
 #[derive(Clone, Debug, Default)]
 pub struct MemberLog {
-    /// By index; a later entry replaces those from its index on.
+    /// Entries by index. Appending an entry first truncates the log at its index, as in Raft.
     entries: BTreeMap<u64, Entry>,
-    /// How far the member has said that its log is committed.
+    /// The highest commit index that the member has written to its hard state.
     commit_index: u64,
-    /// What a snapshot came in the place of. It may be what all have, or what was never committed: the member itself
-    /// has never learnt.
+    /// Entries past the commit index that were discarded when the member installed a snapshot. The
+    /// member never learned whether they were committed.
     replaced: BTreeMap<u64, Entry>,
 }
 
 impl MemberLog {
-    /// What a log holds that was read when its member had nothing more to write.
+    /// Builds the log from entries that were read from the WAL of an idle member.
     pub fn from_entries(entries: impl IntoIterator<Item = Entry>) -> Self {
         let entries = entries.into_iter().map(|entry| (entry.index, entry));
         Self {
@@ -30,7 +30,7 @@ impl MemberLog {
         }
     }
 
-    /// The member writes this.
+    /// Records the snapshot, entries and commit index of one WAL write.
     pub fn record_write(&mut self, write: &Write) {
         if write.install.is_some() {
             self.install_snapshot();
@@ -43,14 +43,15 @@ impl MemberLog {
         self.commit_index = self.commit_index.max(committed_log);
     }
 
-    /// A snapshot takes the place of the log.
+    /// Moves the entries past the commit index to `replaced`, because a snapshot supersedes them.
     fn install_snapshot(&mut self) {
         let uncommitted = self.entries.split_off(&(self.commit_index + 1));
         self.replaced.extend(uncommitted);
     }
 }
 
-/// The log up to an index, from what members have appended. They must agree.
+/// Merges the members' logs into the committed log from index 1 to `last`. Returns a violation if
+/// an entry is missing from every log or differs between members.
 pub fn committed_log(
     logs: &BTreeMap<MemberId, MemberLog>,
     last: u64,
@@ -117,7 +118,7 @@ mod tests {
         }
     }
 
-    /// Entries by term and index.
+    /// Returns a write of `entries`, which are given as `(term, index)`.
     fn appends(entries: &[(u64, u64)], commit: u64) -> Step {
         Step::Write(Box::new(Write {
             number: WriteNumber(1),
@@ -136,7 +137,7 @@ mod tests {
         }))
     }
 
-    /// The terms of the log up to 3 of members that wrote this, or the property that is violated.
+    /// Merges the members' logs and returns the terms of entries 1 to 3, or the violated property.
     fn terms(members: &[&[Step]]) -> Result<Vec<u64>, &'static str> {
         let logs = (1..).map(MemberId).zip(members).map(|(member, steps)| {
             let mut log = MemberLog::default();

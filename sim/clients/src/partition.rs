@@ -1,4 +1,4 @@
-//! Which ways a partition cuts.
+//! Computes the directed links that a network partition blocks.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ pub use crate::compat::partition::*;
 use quorate_sim::plan::{Direction, Shape};
 use quorate_sim::random::Stream;
 
-/// The ways between members, from one to another by their places, that are cut by a partition around this one.
+/// Returns the links blocked by a partition around member `target`, as `(from, to)` member indexes.
 pub fn blocked_links(
     shape: Shape,
     direction: Direction,
@@ -21,7 +21,7 @@ pub fn blocked_links(
         Shape::Isolate | Shape::Shatter => 1,
         Shape::Split(size) => size as usize,
         Shape::Halves => members / 2,
-        // The target stands on both sides.
+        // The bridge member, `target`, stays connected to both sides.
         Shape::Bridge => members.div_ceil(2),
     };
     for index in 1..size.min(members) {

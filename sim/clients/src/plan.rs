@@ -1,8 +1,8 @@
-//! The faults of a scenario's plan where they are begun and ended from outside: which is due, which member it hits,
-//! when it ends.
+//! Schedules a scenario's faults for tiers that inject them from outside the server: decides when
+//! each fault starts and ends, and which member it targets.
 //!
-//! The world that carries them out says what it sees of its members; a condition on something that cannot be seen does
-//! not hold.
+//! The caller supplies the observable cluster state through [`ClusterView`]. A trigger condition on
+//! state that cannot be observed is false.
 
 use std::time::Duration;
 
@@ -10,34 +10,34 @@ pub use crate::compat::plan::*;
 use quorate_sim::plan::{Fault, Field, Subject, Target, Term, Trigger};
 use quorate_sim::random::Stream;
 
-/// The plan of a run.
+/// The faults of one run and the progress of each.
 #[derive(Debug, Default)]
 pub struct FaultSchedule {
     faults: Vec<Fault>,
     states: Vec<FaultState>,
 }
 
-/// How a fault stands.
+/// The progress of one fault.
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultState {
-    /// When it began, counted from the beginning of the run.
+    /// The time at which the fault started, measured from the start of the run.
     started_at: Option<Duration>,
     has_ended: bool,
-    /// The members that it hit.
+    /// The index of the member that the fault targeted.
     target: Option<usize>,
 }
 
-/// What is seen of the cluster. Members are numbered by their place, from 0.
+/// The cluster state that fault triggers can observe. Members are identified by a zero-based index.
 pub trait ClusterView {
-    /// A number that the cluster shows.
+    /// Returns the cluster-wide value of `field`, or `None` if it cannot be observed.
     fn of_cluster(&self, field: Field) -> Option<i64>;
-    /// A number that a member shows.
+    /// Returns one member's value of `field`, or `None` if it cannot be observed.
     fn of_member(&self, member: usize, field: Field) -> Option<i64>;
-    /// The leader.
+    /// Returns the index of the leader, if one is known.
     fn leader(&self) -> Option<usize>;
 }
 
-/// Nothing is seen.
+/// A [`ClusterView`] in which no state is observable.
 #[derive(Debug)]
 pub struct EmptyView;
 
@@ -56,18 +56,18 @@ impl ClusterView for EmptyView {
 }
 
 impl FaultSchedule {
-    /// A plan of which nothing has begun.
+    /// Creates a schedule in which no fault has started.
     pub fn new(faults: Vec<Fault>) -> Self {
         let states = vec![FaultState::default(); faults.len()];
         Self { faults, states }
     }
 
-    /// The fault with a number.
+    /// Returns the fault at position `number` in the scenario.
     pub fn fault(&self, number: usize) -> &Fault {
         &self.faults[number]
     }
 
-    /// A fault that is due.
+    /// Returns the number of a fault that should start now, if any.
     pub fn next_to_start(&self, now: Duration, view: &dyn ClusterView) -> Option<usize> {
         (0..self.faults.len()).find(|number| {
             let from = &self.faults[*number].from;
@@ -75,7 +75,7 @@ impl FaultSchedule {
         })
     }
 
-    /// A fault that has begun and must end now.
+    /// Returns the number of an active fault that should end now, if any.
     pub fn next_to_end(&self, now: Duration, view: &dyn ClusterView) -> Option<usize> {
         (0..self.faults.len()).find(|number| {
             let state = &self.states[*number];
@@ -86,7 +86,7 @@ impl FaultSchedule {
         })
     }
 
-    /// A fault has begun.
+    /// Records that fault `number` started at `now` on member `target`.
     pub fn begin(&mut self, number: usize, now: Duration, target: usize) {
         self.states[number] = FaultState {
             started_at: Some(now),
@@ -95,7 +95,7 @@ impl FaultSchedule {
         };
     }
 
-    /// Faults that have begun and are not over.
+    /// Returns the numbers of the faults that have started but not ended.
     pub fn active(&self) -> Vec<usize> {
         let is_active = |state: &FaultState| state.started_at.is_some() && !state.has_ended;
         let all = 0..self.states.len();
@@ -103,17 +103,18 @@ impl FaultSchedule {
             .collect()
     }
 
-    /// A fault is over.
+    /// Records that fault `number` has ended.
     pub fn end(&mut self, number: usize) {
         self.states[number].has_ended = true;
     }
 
-    /// The members that a fault has hit.
+    /// Returns the index of the member that a fault targeted, or `None` if the fault has not
+    /// started.
     pub fn target_of(&self, number: usize) -> Option<usize> {
         self.states[number].target
     }
 
-    /// The members that a fault hits if it begins now.
+    /// Chooses the member that fault `number` targets if it starts now.
     pub fn choose_target(
         &self,
         number: usize,
@@ -141,7 +142,8 @@ impl FaultSchedule {
         }
     }
 
-    /// Whether a moment has come, `passed` being counted as the trigger counts.
+    /// Returns whether `trigger` has fired. `elapsed` is measured from the start of the run for a
+    /// start trigger, and from the start of the fault for an end trigger.
     fn has_fired(
         &self,
         trigger: &Trigger,
@@ -225,7 +227,11 @@ mod tests {
         assert_eq!(plan.next_to_start(second(3), &LeaderView(20)), None);
         assert_eq!(plan.next_to_end(second(3), &LeaderView(20)), None);
         assert_eq!(plan.next_to_end(second(3), &LeaderView(21)), Some(0));
-        assert_eq!(plan.next_to_end(second(6), &EmptyView), Some(0), "at most");
+        assert_eq!(
+            plan.next_to_end(second(6), &EmptyView),
+            Some(0),
+            "the fault ends at its `at_most` deadline"
+        );
         plan.end(0);
         assert_eq!(plan.next_to_start(second(3), &EmptyView), Some(1));
         assert_eq!(plan.choose_target(1, 3, None, rng), 2);

@@ -1,4 +1,5 @@
-//! What all clients of a run share: one clock, the members that they ask, what they have seen, and whether they go on.
+//! The history recorder, which all clients of a run share. It also holds their clock, the member
+//! endpoints and the stop flag.
 
 use std::fmt;
 use std::future::Future;
@@ -12,10 +13,10 @@ use quorate_sim::random::{Purpose, Stream};
 pub use crate::compat::recorder::*;
 use crate::history::{Call, CallResponse, History, Outcome, Request};
 
-/// Sees what clients do.
+/// Records every client call with its invocation time, completion time and outcome.
 pub struct HistoryRecorder {
     seed: u64,
-    /// Where the members listen for clients.
+    /// The client endpoints of all members.
     endpoints: Vec<Endpoint>,
     call_timeout: Duration,
     start: Instant,
@@ -26,7 +27,7 @@ pub struct HistoryRecorder {
 
 impl fmt::Debug for HistoryRecorder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Witness")
+        f.debug_struct("HistoryRecorder")
             .field("seed", &self.seed)
             .field("endpoints", &self.endpoints)
             .finish_non_exhaustive()
@@ -34,7 +35,8 @@ impl fmt::Debug for HistoryRecorder {
 }
 
 impl HistoryRecorder {
-    /// Time begins now. `note` takes what people may want to read.
+    /// Creates a recorder whose clock starts now. `log` receives diagnostic messages from the
+    /// clients.
     pub fn new(
         seed: u64,
         urls: impl IntoIterator<Item = String>,
@@ -53,36 +55,38 @@ impl HistoryRecorder {
         }
     }
 
-    /// Nanoseconds since the beginning.
+    /// Returns the nanoseconds elapsed since the recorder was created.
     pub fn now_ns(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Whether clients shall go on.
+    /// Returns whether clients should keep issuing requests.
     pub fn is_running(&self) -> bool {
         self.is_running.load(Ordering::Relaxed)
     }
 
-    /// Clients end after what they do now.
+    /// Signals the clients to stop after their current iteration.
     pub fn stop(&self) {
         self.is_running.store(false, Ordering::Relaxed);
     }
 
-    /// What clients have seen so far.
+    /// Locks and returns the history recorded so far.
     pub fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("no client panics with it")
+        self.history
+            .lock()
+            .expect("no client panics while holding the history lock")
     }
 
     pub(crate) fn log(&self, line: &str) {
         (self.log)(line);
     }
 
-    /// The random stream of a client.
+    /// Returns the seeded random number stream of the given client.
     pub(crate) fn stream(&self, client: u64) -> Stream {
         Stream::new(self.seed, Purpose::Client, client)
     }
 
-    /// A client of all members, in an order of its own.
+    /// Returns a client for all members, with the endpoints in random order.
     pub(crate) fn connect(&self, rng: &mut Stream) -> Client {
         let mut endpoints = self.endpoints.clone();
         for index in (1..endpoints.len()).rev() {
@@ -91,7 +95,7 @@ impl HistoryRecorder {
         client(endpoints, self.call_timeout)
     }
 
-    /// Makes a call and writes it down.
+    /// Awaits `call` and appends the request and its outcome to the history.
     pub(crate) async fn record(
         &self,
         client: u64,
@@ -119,7 +123,7 @@ impl HistoryRecorder {
     }
 }
 
-/// Whether a server says that it did nothing, and never will.
+/// Returns whether this server error guarantees that the request had no effect and never will.
 fn is_definite_failure(message: &str) -> bool {
     [
         "etcdserver: mvcc: required revision has been compacted",
@@ -131,10 +135,10 @@ fn is_definite_failure(message: &str) -> bool {
 }
 
 fn endpoint(url: &str) -> Endpoint {
-    url.parse().expect("a legal endpoint")
+    url.parse().expect("member URLs are valid endpoints")
 }
 
-/// A client of one member.
+/// Returns a client that connects only to `url`.
 pub fn member_client(url: &str, call_timeout: Duration) -> Client {
     client(vec![endpoint(url)], call_timeout)
 }
@@ -146,5 +150,5 @@ fn client(endpoints: Vec<Endpoint>, call_timeout: Duration) -> Client {
         call_timeout: Some(call_timeout),
         ..Config::default()
     };
-    Client::new(config).expect("there are endpoints")
+    Client::new(config).expect("the endpoint list is not empty")
 }

@@ -1,4 +1,5 @@
-//! Clients that watch: each follows a range over all reconnections, from where it began or from where it is compacted to.
+//! Watch workload. Each client watches one key range across reconnections, and resumes from the
+//! compact revision if a compaction cancels its watch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::history::WatchHistory;
 use crate::kv_clients::RETRY_DELAY;
 use crate::recorder::HistoryRecorder;
 
-/// Follows a range until the run ends.
+/// Watches a randomly chosen key range until the task is aborted.
 pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, number: u64) {
     let mut stream = recorder.stream(number);
     let client = recorder.connect(&mut stream);
@@ -31,7 +32,7 @@ pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, nu
     run_watch(&recorder, &client, &mut stream, number, request, 50_000).await;
 }
 
-/// Follows everything from the first revision on, without a pause.
+/// Watches all keys from revision 1, and never delays reading a response.
 pub async fn watch_everything(recorder: Arc<HistoryRecorder>, number: u64) {
     let mut stream = recorder.stream(number);
     let client = recorder.connect(&mut stream);
@@ -44,7 +45,7 @@ pub async fn watch_everything(recorder: Arc<HistoryRecorder>, number: u64) {
     run_watch(&recorder, &client, &mut stream, number, request, 0).await;
 }
 
-/// The revision that a watch begins at.
+/// Returns the start revision for a watch of kind `start`, or of a random kind if it is `None`.
 async fn choose_start_revision(
     client: &Client,
     stream: &mut Stream,
@@ -63,7 +64,7 @@ async fn choose_start_revision(
     if matches!(start, WatchStart::Beginning | WatchStart::Compacted) {
         return 1;
     }
-    // Some of what is to be watched shall have happened.
+    // Let the other clients write first, so there are past revisions to watch.
     sleep(Duration::from_millis(stream.between(0, 1_000))).await;
     let newest = loop {
         let read = pb::RangeRequest {
@@ -85,7 +86,8 @@ async fn choose_start_revision(
     }
 }
 
-/// Writes down what a watch is told. Its reader does not read for a while now and then.
+/// Records the responses of a watch, and recreates it when it is canceled. Before each read, stalls
+/// with probability `slow_ppm` (parts per million).
 async fn run_watch(
     recorder: &HistoryRecorder,
     client: &Client,
@@ -109,7 +111,7 @@ async fn run_watch(
         watches.add(request.clone()).await;
         while watches.has_watchers() {
             if recorder.is_running() && stream.chance(slow_ppm) {
-                // A slow reader.
+                // Simulate a slow consumer.
                 sleep(Duration::from_millis(stream.between(1, 1_500))).await;
             }
             let response = match timeout(Duration::from_secs(3), watches.next()).await {
@@ -133,7 +135,7 @@ async fn run_watch(
     }
 }
 
-/// Writes down what a watcher heard. Gives the revision that a new one would begin at.
+/// Records a watch response, and returns the revision from which a replacement watch would resume.
 fn record_response(
     recorder: &HistoryRecorder,
     index: usize,

@@ -1,48 +1,49 @@
-//! The clients of a run, as a scenario's load asks for them.
+//! Translates a scenario's load groups into the set of clients to run.
 //!
-//! The client library chooses the member that is asked, so a load's `target` says nothing here.
+//! A load group's `target` is ignored, because the client library chooses the member.
 
 use std::time::Duration;
 
 pub use crate::compat::workload::*;
 use quorate_sim::load::{Group, SessionWork, WatchStart, Work};
 
-/// The clients of a run.
+/// The clients of one run and their parameters.
 #[derive(Clone, Debug)]
 pub struct ClientWorkload {
-    /// Clients that read and write, with what they do.
+    /// The request mix of each key-value client.
     pub callers: Vec<RequestMix>,
-    /// Clients that hold leases.
+    /// The number of clients that grant, renew and revoke leases.
     pub tenants: u64,
-    /// Clients that hold a lock in turn.
+    /// The settings of each client that competes for the shared lock.
     pub holders: Vec<SessionWork>,
-    /// Clients that watch, with where they begin; nothing draws that.
+    /// The start position of each watch client. `None` selects a random one.
     pub watchers: Vec<Option<WatchStart>>,
-    /// Keys.
+    /// The number of distinct keys that the key-value clients use.
     pub keys: u64,
-    /// The longest value.
+    /// Upper bound on the padding added to each value, in bytes.
     pub value_bytes_max: u64,
-    /// Lease TTLs are at most this many seconds.
+    /// The maximum lease TTL, in seconds.
     pub lease_ttl_max: u64,
 }
 
-/// What a client does: shares of each kind of call, in a hundred; compactions take the rest.
+/// The percentage of each request type in a key-value client's calls. The remainder are
+/// compactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestMix {
-    /// Puts.
+    /// Percentage of puts.
     pub put: u64,
-    /// Deletions.
+    /// Percentage of deletes.
     pub delete: u64,
-    /// Transactions: compare and swap.
+    /// Percentage of compare-and-swap transactions.
     pub txn: u64,
-    /// Reads.
+    /// Percentage of range reads.
     pub range: u64,
-    /// The mean pause between two calls.
+    /// Think time: the approximate mean delay between two requests.
     pub think: Duration,
 }
 
 impl RequestMix {
-    /// Some of everything.
+    /// Returns the default mix, which includes every request type.
     pub fn balanced(think: Duration) -> Self {
         Self {
             put: 35,
@@ -55,7 +56,7 @@ impl RequestMix {
 }
 
 impl ClientWorkload {
-    /// The clients of these groups, or what of them does not exist here.
+    /// Builds the workload for a scenario's load groups. Fails if a group needs the core simulator.
     pub fn from_groups(groups: &[Group]) -> Result<Self, String> {
         let mut workload = Self {
             callers: Vec::new(),

@@ -1,4 +1,4 @@
-//! Mutants that cannot be noticed, each with the reason why.
+//! The allowlist of mutants that the simulator cannot detect, each with the reason.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::find::Mutant;
 
-/// Where they are listed.
+/// The path of the allowlist, relative to the workspace root.
 const FILE: &str = "sim/mutants/accepted.toml";
 
-/// The reason for each of them, by its name.
+/// Maps the name of each accepted mutant to the reason why it survives.
 #[derive(Debug)]
 pub(crate) struct Accepted(BTreeMap<String, String>);
 
@@ -28,7 +28,8 @@ struct ReasonGroup {
 }
 
 impl Accepted {
-    /// Reads the list. Each one on it must be among all possible mutants: the sources may have changed.
+    /// Reads the allowlist. Fails if an entry is missing from `all`, which means that the source
+    /// has changed since the entry was added.
     pub(crate) fn read(root: &Path, all: &[Mutant]) -> Result<Self, String> {
         let text = std::fs::read_to_string(root.join(FILE)).map_err(|e| format!("{FILE}: {e}"))?;
         Self::parse(&text, all).map_err(|error| format!("{FILE}: {error}"))
@@ -74,10 +75,10 @@ mod tests {
 
     #[test]
     fn stale_and_duplicate_entries_are_rejected() {
-        let all = in_file(Path::new("x.rs"), "fn f(a: u64) -> bool { a < 2 }").expect("it is Rust");
+        let all = in_file(Path::new("x.rs"), "fn f(a: u64) -> bool { a < 2 }").unwrap();
         let list = |names: &str| format!("[[because]]\nreason = 'r'\nmutants = [{names}]");
         let name = "'x.rs f: `a < 2` -> `(a) <= (2)`'";
-        let accepted = Accepted::parse(&list(name), &all).expect("it is there");
+        let accepted = Accepted::parse(&list(name), &all).unwrap();
         assert_eq!(accepted.reason(&all[0].name()), Some("r"));
         let stale = Accepted::parse(&list("'x.rs f: `a < 3` -> `(a) <= (3)`'"), &all);
         assert!(stale.unwrap_err().contains("a < 3"));

@@ -1,4 +1,5 @@
-//! Which runs a mutant would change. In all others it cannot be noticed, and they need not be run with it.
+//! Baseline runs: executes every run once without a mutant and records which mutants would affect
+//! it. A mutant is then tested only with those runs, because no other run can detect it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,28 +10,29 @@ use serde_json::{Value, json};
 use crate::find::hash;
 use crate::simulator::{ProcessExit, Simulator};
 
-/// Scenarios are run as early as random runs with so many times fewer events.
+/// When runs are ordered by length, the event count of a scenario run is divided by this factor.
 const SCENARIO_WEIGHT: u64 = 6;
 
-/// Every run, in the order in which they are tried: the shortest of each scenario, then all others, the shortest first.
+/// All baseline runs, in the order in which they are tried against a mutant: first the shortest run
+/// of each scenario, then the others by increasing length.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
     runs: Vec<Run>,
 }
 
-/// A run without mutants.
+/// The result of one run with no mutant enabled.
 #[derive(Debug)]
 struct Run {
-    /// Its seed, and its scenario if it has one.
+    /// The seed, followed by the scenario file if there is one.
     name: String,
     events: u64,
-    /// The mutants that it comes to and that change nothing.
+    /// The mutants that this run reaches, but that behave like the original code in it.
     same: BTreeSet<u32>,
-    /// Those that would change something.
+    /// The mutants that would behave differently from the original code in this run.
     different: BTreeSet<u32>,
 }
 
-/// Random runs and scenarios, so many seeds of each.
+/// Returns the names of all runs: `seeds` random runs, and `scenario_seeds` runs of each scenario.
 pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<String>, String> {
     let directory = root.join("scenarios");
     let entries =
@@ -50,7 +52,8 @@ pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<S
 }
 
 impl Baseline {
-    /// Looks at these runs, or reads what was seen by the same program in the same runs.
+    /// Executes `runs` without mutants, or loads the results from `file` if they were cached for
+    /// the same binary and runs.
     pub(crate) fn new(
         simulator: &Simulator,
         runs: &[String],
@@ -116,13 +119,14 @@ impl Baseline {
     }
 
     fn ordered(mut runs: Vec<Run>) -> Self {
-        // A scenario leads to more than a random run that is as long.
+        // Prefer scenarios, because they cover more behavior than a random run of the same length.
         let weight = |run: &Run| match run.name.contains(' ') {
             true => run.events / SCENARIO_WEIGHT,
             false => run.events,
         };
         runs.sort_by(|a, b| (weight(a), &a.name).cmp(&(weight(b), &b.name)));
-        // Or else a scenario whose runs are all long would never be tried.
+        // Move one run of each scenario to the front. Otherwise, a scenario with only long runs
+        // would never fit into the event budget.
         let mut seen = BTreeSet::new();
         let is_first = |run: &Run| {
             let scenario = run.name.split_once(' ');
@@ -133,13 +137,14 @@ impl Baseline {
         Self { runs }
     }
 
-    /// Whether any run comes to where this mutant is.
+    /// Returns whether any run executes the code that `mutant` changes.
     pub(crate) fn is_reached(&self, mutant: u32) -> bool {
         let mut runs = self.runs.iter();
         runs.any(|run| run.same.contains(&mutant) || run.different.contains(&mutant))
     }
 
-    /// The runs that it changes, in their order, with at most so many events together, and how many there are.
+    /// Returns the first runs that `mutant` affects, up to a total of `events_max` events, and the
+    /// number of all affected runs.
     pub(crate) fn affected_runs(&self, mutant: u32, events_max: u64) -> (Vec<&str>, usize) {
         let affected = self
             .runs

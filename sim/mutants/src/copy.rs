@@ -1,4 +1,5 @@
-//! One copy of the sources that holds every mutant, and the simulator made of it.
+//! Builds the simulator from a copy of the source that contains every mutant behind a run-time
+//! switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,25 +11,27 @@ use serde::de::DeserializeOwned;
 
 use crate::find::Mutant;
 
-/// What the simulator is made of.
+/// The crates needed to build the simulator.
 const CRATES: &[&str] = &["proto", "core", "sim"];
-/// What they include, besides.
+/// Other directories from which those crates include files.
 const INCLUDED: &[&str] = &["look"];
-/// The mutants by name, with the numbers that the simulator which was built last knows them by.
+/// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
-/// Those that do not compile with the condition under which they change anything; `true` if not without it either.
+/// The file that lists mutants with compile errors. The value is `false` if dropping the mutant's
+/// `differs` condition may fix the error, and `true` if the mutant itself does not compile.
 const REJECTED_FILE: &str = "refused.json";
-/// How often mutants that do not compile are taken out before it is given up.
+/// The maximum number of compile attempts. Each failed attempt drops the mutants that caused
+/// errors.
 const ATTEMPTS_MAX: usize = 12;
 
-/// The copy, under `target/`.
+/// A copy of the workspace in `target/mutants`.
 pub(crate) struct SourceCopy {
     root: PathBuf,
     pub(crate) directory: PathBuf,
 }
 
 impl SourceCopy {
-    /// The copy of a workspace.
+    /// Creates the directory for the copy of the workspace at `root`.
     pub(crate) fn new(root: &Path) -> Result<Self, String> {
         let root =
             fs::canonicalize(root).map_err(|error| format!("{}: {error}", root.display()))?;
@@ -38,7 +41,7 @@ impl SourceCopy {
         Ok(Self { root, directory })
     }
 
-    /// Copies what is built, without these files of the core.
+    /// Copies the simulator's sources, except for the files in `skipped` (relative to `core/src`).
     fn refresh(&self, skipped: &BTreeSet<PathBuf>) -> Result<(), String> {
         let Self { root, directory } = self;
         for name in CRATES.iter().chain(INCLUDED) {
@@ -61,8 +64,10 @@ impl SourceCopy {
         write(&directory.join("Cargo.toml"), &trimmed)
     }
 
-    /// Puts the mutants in and builds the simulator. What does not compile goes: first the condition under which one
-    /// changes anything, then the mutant. The next time it is not tried again.
+    /// Inserts the mutants, builds the simulator and returns the path of the binary.
+    ///
+    /// A mutant that does not compile first loses its `differs` condition, and is removed from
+    /// `mutants` if it still fails. Both outcomes are saved, so later builds do not retry them.
     pub(crate) fn build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let files: BTreeSet<_> = mutants.iter().map(|mutant| mutant.file.clone()).collect();
         self.refresh(&files)?;
@@ -95,7 +100,8 @@ impl SourceCopy {
         Err("the mutated source still does not compile after dropping the mutants that caused errors".to_owned())
     }
 
-    /// The simulator that was built last, and the mutants that it holds.
+    /// Returns the path of the most recently built simulator, and removes the mutants that this
+    /// build lacks from `mutants`.
     pub(crate) fn last_build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let Ok(numbers) = self.load_json::<BTreeMap<String, u32>>(NUMBERS_FILE) else {
             return Ok(self.binary_path());
@@ -122,7 +128,8 @@ impl SourceCopy {
         self.target().join("release/quorate-sim")
     }
 
-    /// A folder of its own: cargo takes crates at the same place of two workspaces for the same.
+    /// Returns the copy's own target directory. Cargo would confuse crates that have the same
+    /// relative path in two workspaces if they shared one.
     fn target(&self) -> PathBuf {
         self.directory.join("target")
     }
@@ -137,7 +144,7 @@ impl SourceCopy {
         Ok(())
     }
 
-    /// Runs cargo in the copy; answers the mutants that do not compile.
+    /// Runs cargo in the copy and returns the numbers of the mutants that do not compile.
     fn cargo(&self, arguments: &[&str]) -> Result<BTreeSet<u32>, String> {
         eprintln!("cargo {}", arguments.join(" "));
         let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
@@ -174,7 +181,7 @@ impl SourceCopy {
     }
 }
 
-/// The mutants in the lines that an error of the compiler points to.
+/// Returns the numbers of the mutants on the source lines that a compiler error points to.
 fn mutants_in_error(message: &serde_json::Value) -> Vec<u32> {
     let spans = message["message"]["spans"].as_array().into_iter().flatten();
     let lines = spans.flat_map(|span| span["text"].as_array().into_iter().flatten());
@@ -186,9 +193,11 @@ fn mutants_in_error(message: &serde_json::Value) -> Vec<u32> {
 
 const SWITCH: &str = "crate::museum::planted_mutant(";
 
-/// The text with every mutant beside what it replaces.
+/// Returns `text` with each mutated expression or statement wrapped in a run-time switch between
+/// the mutant and the original code.
 fn with_mutants<'a>(text: &str, mutants: impl Iterator<Item = &'a Mutant>) -> String {
-    // At one place what ends comes before what begins, and what is inside ends first.
+    // Sort order at the same offset: closing pieces come before opening pieces, and inner mutants
+    // close first.
     let mut pieces: Vec<(usize, i64, String)> = Vec::new();
     for (order, mutant) in (1..).zip(mutants) {
         let differs = mutant.differs.as_deref().unwrap_or("true");
@@ -237,12 +246,12 @@ fn read(path: &Path) -> Result<String, String> {
     fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Writes what is new only, so that cargo builds nothing twice.
+/// Writes the file only if its content differs, so that cargo does not rebuild unchanged code.
 fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<(), String> {
     if fs::read(path).is_ok_and(|old| old == content.as_ref()) {
         return Ok(());
     }
-    let directory = path.parent().expect("a file lies in a folder");
+    let directory = path.parent().expect("a file path has a parent directory");
     let written = fs::create_dir_all(directory).and_then(|()| fs::write(path, content));
     written.map_err(|error| format!("{}: {error}", path.display()))
 }

@@ -1,4 +1,5 @@
-//! Where the core can be changed so that it still compiles, and into what.
+//! Generates mutants by walking the core's syntax tree: swaps operators and methods, negates
+//! conditions and deletes statements.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,8 +10,9 @@ use syn::spanned::Spanned as _;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Expr, Stmt, UnOp};
 
-/// What no cluster in simulation ever runs, or what only looks: tools for operators, texts of errors, checks of requests
-/// that the server makes before a member hears of them, what only tests use.
+/// Files that are not mutated, because no simulated cluster runs them or they never change state:
+/// operator tools, error messages, request validation that the server does before calling the node,
+/// and test support.
 const EXCLUDED_FILES: &[&str] = &[
     "apply/entry.rs",
     "checkpoint/bolt/check.rs",
@@ -44,9 +46,10 @@ const EXCLUDED_FILES: &[&str] = &[
 ];
 const EXCLUDED_DIRECTORIES: &[&str] = &["museum/", "request/", "watch/model/", "tests/"];
 
-/// Functions that only say how much memory something takes.
+/// Functions that are not mutated, because they only report memory usage.
 const EXCLUDED_FUNCTIONS: &[&str] = &["len_max", "memory_bytes"];
-/// What stands in the text of changes that concern bugs of the museum, figures for operators, or room in memory.
+/// Code that contains one of these substrings is not mutated, because it concerns injected bugs,
+/// metrics or memory capacity.
 const EXCLUDED_PATTERNS: &[&str] = &[
     "museum::",
     "museum\"",
@@ -58,25 +61,26 @@ const EXCLUDED_PATTERNS: &[&str] = &[
     "black_box",
 ];
 
-/// A small change.
+/// One small change to the core's source.
 #[derive(Clone, Debug)]
 pub(crate) struct Mutant {
-    /// What switches it on.
+    /// The number that enables the mutant at run time.
     pub(crate) number: u32,
-    /// The file, under `core/src`.
+    /// The source file, relative to `core/src`.
     pub(crate) file: PathBuf,
-    /// The function that it is in.
+    /// The name of the enclosing function.
     pub(crate) function: String,
     pub(crate) line: usize,
-    /// What it replaces.
+    /// The byte range of the original code in the file.
     pub(crate) range: Range<usize>,
     pub(crate) from: String,
     pub(crate) to: String,
-    /// Whether it is a statement that is left out.
+    /// Whether the mutant deletes a statement instead of replacing an expression.
     pub(crate) is_statement: bool,
-    /// The condition that it changes anything, where that can be told without changing anything; else it does.
+    /// A side-effect-free Rust expression that is true when the mutant would behave differently
+    /// from the original code. With `None`, every execution is assumed to differ.
     pub(crate) differs: Option<String>,
-    /// Which of those it is that are the same in the same function.
+    /// The zero-based index of this mutant among identical mutants in the same function.
     pub(crate) repetition: usize,
 }
 
@@ -85,7 +89,8 @@ impl Mutant {
         format!("core/src/{}:{}", self.file.display(), self.line)
     }
 
-    /// What it is called in files: it depends on the change and its function, not on what stands elsewhere.
+    /// Returns the name used in the results file and the allowlist. The name has no line number, so
+    /// unrelated edits do not change it.
     pub(crate) fn name(&self) -> String {
         let line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let (file, function, from) = (self.file.display(), &self.function, line(&self.from));
@@ -100,14 +105,14 @@ impl Mutant {
         format!("{file} {function}: {change}{repetition}")
     }
 
-    /// A number that depends on its name alone.
+    /// Returns a pseudorandom sort key that depends only on the mutant's name.
     fn sample_key(&self) -> u64 {
         let hash = hash(self.name().as_bytes());
         (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
     }
 }
 
-/// FNV-1a.
+/// Returns the 64-bit FNV-1a hash of `bytes`.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -131,7 +136,7 @@ impl fmt::Display for Mutant {
     }
 }
 
-/// Every possible mutant, in the order of files and places.
+/// Returns every possible mutant, ordered by file and position.
 pub(crate) fn all(root: &Path) -> Result<Vec<Mutant>, String> {
     let sources = root.join("core/src");
     let mut files = Vec::new();
@@ -147,7 +152,7 @@ pub(crate) fn all(root: &Path) -> Result<Vec<Mutant>, String> {
     Ok(mutants)
 }
 
-/// So many of them, the same ones each time, in their order.
+/// Returns a deterministic sample of `count` mutants, numbered in source order.
 pub(crate) fn sample(mut all: Vec<Mutant>, count: usize) -> Vec<Mutant> {
     all.sort_by_cached_key(Mutant::sample_key);
     all.truncate(count);
@@ -217,7 +222,8 @@ impl Finder<'_> {
         differs: Option<String>,
     ) {
         let range = whole.span().byte_range();
-        // A bug of the museum is no rule of the core; what is measured, and how much room there is, no part of the state.
+        // Injected bugs are not part of the core's logic, and metrics and memory capacity are not
+        // part of its state.
         let text = &self.text[range.clone()];
         if EXCLUDED_FUNCTIONS.contains(&&*self.function)
             || EXCLUDED_PATTERNS.iter().any(|it| text.contains(it))
@@ -312,7 +318,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     }
 
     fn visit_impl_item(&mut self, item: &'ast syn::ImplItem) {
-        // What checks itself changes nothing.
+        // Methods named `check` only verify invariants, so they are not mutated either.
         let is_excluded = match item {
             syn::ImplItem::Fn(it) => {
                 self.function = it.sig.ident.to_string();
@@ -351,7 +357,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_expr(&mut self, expression: &'ast Expr) {
         match expression {
             Expr::Const(_) | Expr::Macro(_) | Expr::Repeat(_) => return,
-            // What only a bug of the museum does, and what is asked only for it.
+            // Skip branches and conditions that matter only when a bug is injected.
             Expr::If(it) if requires_injected_bug(&it.cond) => {
                 if let Some((_, otherwise)) = &it.else_branch {
                     self.visit_expr(otherwise);
@@ -384,7 +390,8 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 }
 
-/// Whether a condition can be evaluated once more without changing anything, as far as its text tells.
+/// Returns whether `condition` can be evaluated an extra time without side effects. This is a
+/// heuristic based on the source text.
 fn is_side_effect_free(condition: &str) -> bool {
     const MUTATING_PATTERNS: &[&str] = &[
         "&mut",
@@ -427,7 +434,8 @@ fn is_side_effect_free(condition: &str) -> bool {
         && !consumes_iterator(condition)
 }
 
-/// Whether a condition asks an iterator that has a name, which then has fewer items the next time.
+/// Returns whether `condition` calls a method such as `any` directly on a variable. The variable is
+/// then an iterator, which an extra evaluation would advance.
 fn consumes_iterator(condition: &str) -> bool {
     const CALLS: &[&str] = &[".all(", ".any(", ".find(", ".find_map(", ".position("];
     let mut matches = CALLS.iter().flat_map(|call| condition.match_indices(call));
@@ -438,7 +446,7 @@ fn consumes_iterator(condition: &str) -> bool {
     })
 }
 
-/// Whether only tests or planted bugs use it.
+/// Returns whether the attributes include `cfg(test)` or a `cfg` on the `museum` feature.
 fn is_test_or_museum_only(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg")
@@ -449,7 +457,7 @@ fn is_test_or_museum_only(attributes: &[syn::Attribute]) -> bool {
     })
 }
 
-/// Whether it only makes text.
+/// Returns whether `item` implements `Debug` or `Display`.
 fn is_formatting_impl(item: &syn::ItemImpl) -> bool {
     let name = item
         .trait_
@@ -458,7 +466,7 @@ fn is_formatting_impl(item: &syn::ItemImpl) -> bool {
     name.is_some_and(|name| name.ident == "Debug" || name.ident == "Display")
 }
 
-/// Whether a condition never holds in builds without the museum.
+/// Returns whether `condition` is always false in builds without the `museum` feature.
 fn requires_injected_bug(condition: &Expr) -> bool {
     match condition {
         Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => {
@@ -470,7 +478,7 @@ fn requires_injected_bug(condition: &Expr) -> bool {
     }
 }
 
-/// Whether it binds names, which an expression in parentheses cannot do.
+/// Returns whether `expression` contains a `let` binding, which cannot be wrapped in parentheses.
 fn has_let(expression: &Expr) -> bool {
     match expression {
         Expr::Let(_) => true,
@@ -488,7 +496,7 @@ mod tests {
         let text = "fn f(a: u64) -> bool { \
                     if a > 1 && museum::strikes(Bug::X) { go(); } else if !museum::strikes(Bug::Y) { stay(); } \
                     a < 2 || a == 3 && museum::planted(Bug::Z) }";
-        let found = in_file(Path::new("x.rs"), text).expect("it is Rust");
+        let found = in_file(Path::new("x.rs"), text).unwrap();
         let found: Vec<_> = found.iter().map(|it| it.from.as_str()).collect();
         assert_eq!(found, ["stay();", "a < 2"]);
     }
@@ -496,7 +504,7 @@ mod tests {
     #[test]
     fn operators_and_statements_are_mutated_outside_tests() {
         let text = "fn f(a: u64) -> bool { go(a + 1); a < 2 }\n#[cfg(test)]\nmod tests { fn g() -> bool { 1 < 2 } }";
-        let found = in_file(Path::new("x.rs"), text).expect("it is Rust");
+        let found = in_file(Path::new("x.rs"), text).unwrap();
         let found: Vec<_> = found.iter().map(ToString::to_string).collect();
         assert_eq!(
             found,

@@ -1,12 +1,14 @@
-//! Changes the core in hundreds of small ways, one at a time, and tells which of them the simulator does not notice.
+//! Mutation testing for the simulator: applies small changes (mutants) to the core, one at a time,
+//! and reports the mutants that no simulated run detects.
 //!
 //! ```text
-//!   core/src ─► find: where, and what ─► copy: all of them in one copy of the sources, each behind a number
-//!                                              └─► cargo build, once ─► survey: which runs each would change
-//!                                                                         └─► hunt: these runs with it, until one fails
+//!   core/src ─► find: list mutants ─► copy: put all of them into one copy of the source
+//!                 ─► cargo build, once ─► baseline: find the runs that each mutant affects
+//!                 ─► tester: repeat those runs with the mutant enabled, until one fails
 //! ```
 //!
-//! Compiling the core for each change would take hours; a number that is chosen at run time costs one comparison.
+//! Compiling the core once per mutant would take hours, so all mutants are compiled in (mutant
+//! schemata) and selected by number at run time, which costs one comparison.
 #![forbid(unsafe_code)]
 
 mod accepted;
@@ -74,7 +76,7 @@ struct Arguments {
     root: PathBuf,
 }
 
-/// Mutants that may survive, in a hundred.
+/// The highest percentage of surviving mutants for which the tool still exits with 0.
 const SURVIVORS_PERCENT_MAX: usize = 5;
 
 fn main() -> ExitCode {
@@ -177,7 +179,7 @@ fn test_mutants(
 }
 
 impl Arguments {
-    /// Whether a place is one of those that are asked for.
+    /// Returns whether `--only` selects the mutant at `location` (`file:line`).
     fn is_selected(&self, location: &str) -> bool {
         let matches = |text: &String| match text.contains(':') {
             true => location.ends_with(&**text),

@@ -1,4 +1,5 @@
-//! What became of each mutant, kept in a file so that a further run repeats survivors only.
+//! Stores the outcome of each mutant in a JSON Lines file, so that later runs retest only the
+//! survivors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,27 +9,28 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-/// What became of a mutant.
+/// The result of testing one mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// A property did not hold.
+    /// A run failed with the mutant enabled.
     Killed {
-        /// The first one.
+        /// The first violated property, or another cause such as `abort`.
         by: String,
-        /// All that did not hold in this run once it went on.
+        /// Every property that was violated when the run continued past the first violation.
         all: Vec<String>,
-        /// The run.
+        /// The failing run: its seed, followed by its scenario file if it has one.
         run: String,
     },
-    /// It changed this many runs, and every property held in those of them that were carried out.
+    /// The mutant survived: it affects `changed` runs, and the `runs` of those that were executed
+    /// all passed.
     Unnoticed { runs: usize, changed: usize },
-    /// No run came to anything that it changes.
+    /// The mutated code was executed, but the mutant never behaved differently from the original.
     Unchanged,
-    /// No run came to where it is.
+    /// No run executed the mutated code.
     Unreached,
 }
 
-/// The ends that are known, by the names of the mutants.
+/// The known outcomes by mutant name, and the file to which new ones are appended.
 #[derive(Debug)]
 pub(crate) struct Results {
     outcomes: BTreeMap<String, Outcome>,
@@ -72,7 +74,8 @@ impl Outcome {
     }
 }
 
-/// The display name of a property, or of another cause of death, as the results file stores it.
+/// Returns the display name of `cause`, which is a property ID or another failure cause from the
+/// results file.
 pub(crate) fn label(cause: &str) -> &str {
     match cause {
         "no end" => "timeout",
@@ -95,7 +98,7 @@ impl fmt::Display for Outcome {
 }
 
 impl Results {
-    /// What earlier runs have left in a file.
+    /// Loads the outcomes of earlier runs from `path`, and opens the file for appending.
     pub(crate) fn open(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         let lines = text

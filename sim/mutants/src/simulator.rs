@@ -1,4 +1,5 @@
-//! The simulator that holds the mutants, in processes of its own: with some mutants it never ends, or takes all memory.
+//! Runs the mutated simulator in a child process under a watchdog, because some mutants loop
+//! forever or exhaust memory.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
@@ -8,36 +9,37 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Memory that no sound run needs.
+/// The resident memory limit of a child process, in 4 KiB pages. No correct run needs this much.
 const MEMORY_PAGES_MAX: u64 = (2 << 30) / 4096;
-/// How long a process may compute without a word, in the kernel's hundredths of a second. The longest sound run takes a
-/// twentieth of that.
+/// The CPU time that a child process may use without printing a line, in clock ticks (10 ms). The
+/// longest correct run takes a twentieth of this.
 const SILENT_TICKS_MAX: u64 = 8 * 100;
-/// How often that is looked at.
+/// How often the watchdog checks the CPU and memory limits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Where it is, and where the scenarios are.
+/// The simulator binary, and the workspace root that contains the scenarios.
 #[derive(Debug)]
 pub(crate) struct Simulator {
     pub(crate) binary: PathBuf,
     pub(crate) root: PathBuf,
 }
 
-/// How a process ended.
+/// How a simulator process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessExit {
-    /// It has said everything.
+    /// The process exited successfully.
     Done,
-    /// It broke off.
+    /// The process crashed or exited with an error.
     Aborted,
-    /// It was ended since it went on and on.
+    /// The watchdog killed the process for exceeding the CPU time limit.
     Endless,
-    /// It was ended since it took more and more memory.
+    /// The watchdog killed the process for exceeding the memory limit.
     Insatiable,
 }
 
 impl Simulator {
-    /// Carries these runs out, with a mutant or without; `take` hears what is said of each.
+    /// Executes `runs` in one child process, with `mutant` enabled if given. Calls `on_line` with
+    /// each line of JSON output.
     pub(crate) fn run(
         &self,
         mutant: Option<u32>,
@@ -55,11 +57,11 @@ impl Simulator {
             .stderr(Stdio::null())
             .spawn()
             .map_err(failed)?;
-        let mut stdin = child.stdin.take().expect("it is piped");
-        let stdout = BufReader::new(child.stdout.take().expect("it is piped"));
+        let mut stdin = child.stdin.take().expect("stdin is piped");
+        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
         let (sender, receiver) = channel();
         std::thread::scope(|scope| {
-            // A process that has seen enough reads no further.
+            // The write may fail, because the child stops reading once a run has killed the mutant.
             scope.spawn(move || stdin.write_all((runs.join("\n") + "\n").as_bytes()));
             scope.spawn(move || {
                 let lines = stdout.lines().map_while(Result::ok);
@@ -95,17 +97,18 @@ impl Simulator {
     }
 }
 
-/// The memory that a process has, where the system tells.
+/// Returns the resident set size of `child` in pages, or 0 if `/proc` is unavailable.
 fn resident_pages(child: &Child) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/statm", child.id())).unwrap_or_default();
     let resident = text.split_whitespace().nth(1);
     resident.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
-/// For how long it has computed, where the system tells.
+/// Returns the CPU time of `child` in clock ticks, or 0 if `/proc` is unavailable.
 fn cpu_ticks(child: &Child) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
-    // The name in brackets may have blanks. Behind it come the state, ten fields, user's and system's time.
+    // The command name in parentheses may contain spaces. It is followed by the state, ten other
+    // fields, and then the user and system time.
     let fields = text.rsplit(')').next().unwrap_or_default();
     let times = fields.split_whitespace().skip(11).take(2);
     times.filter_map(|it| it.parse::<u64>().ok()).sum()

@@ -1,4 +1,4 @@
-//! What all mutants came to, for people.
+//! Prints the summary of a mutation testing run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,18 +6,18 @@ use crate::find::Mutant;
 use crate::output::emit;
 use crate::results::{Outcome, label};
 
-/// What notices mutants in one family of properties.
+/// Kill counts for one group of properties, such as `raft`.
 #[derive(Default)]
 struct Row {
-    /// Mutants that break one of them.
+    /// The number of mutants that violate a property of the group.
     total: usize,
-    /// Those that break one of them before all others.
+    /// The number of mutants whose first violation is in the group.
     first: usize,
-    /// Those that break nothing else.
+    /// The number of mutants that violate no other group.
     alone: usize,
 }
 
-/// Prints how many each property noticed, and the mutants that none did.
+/// Prints the number of mutants that each property killed, and lists the survivors.
 pub(crate) fn print(outcomes: &[(&Mutant, &Outcome)], accepted: &[(&Mutant, &str)]) {
     let mut rows: BTreeMap<&str, Row> = BTreeMap::new();
     let mut properties: BTreeMap<&str, usize> = BTreeMap::new();
@@ -72,7 +72,8 @@ pub(crate) fn print(outcomes: &[(&Mutant, &Outcome)], accepted: &[(&Mutant, &str
     }
 }
 
-/// `raft` of `raft.one-vote`; what is no property stands for itself.
+/// Returns the group of a property ID, such as `raft` for `raft.one-vote`. A name without a dot is
+/// its own group.
 fn property_group(property: &str) -> &str {
     property.split('.').next().unwrap_or(property)
 }

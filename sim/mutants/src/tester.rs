@@ -1,4 +1,4 @@
-//! Looking for a run that notices a mutant.
+//! Tests mutants in parallel: repeats the runs that each mutant affects, until one of them fails.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -8,18 +8,18 @@ use crate::find::Mutant;
 use crate::results::Outcome;
 use crate::simulator::{self, Simulator};
 
-/// How mutants are looked for.
+/// The simulator, baseline and limits with which mutants are tested.
 #[derive(Debug)]
 pub(crate) struct MutantTester<'a> {
     pub(crate) simulator: &'a Simulator,
     pub(crate) baseline: &'a Baseline,
-    /// With so many events in all its runs a mutant is given up.
+    /// The maximum number of simulated events to spend on one mutant, over all its runs.
     pub(crate) events_max: u64,
     pub(crate) jobs: usize,
 }
 
 impl MutantTester<'_> {
-    /// Looks for all; `take` hears of each as it ends.
+    /// Tests all `mutants` and calls `on_result` as each one finishes.
     pub(crate) fn run(
         &self,
         mutants: &[&Mutant],
@@ -71,7 +71,7 @@ impl MutantTester<'_> {
             }
         })?;
         let by = match exit {
-            _ if killed.is_some() => return Ok(killed.expect("it is")),
+            _ if killed.is_some() => return Ok(killed.expect("the match guard checked `killed`")),
             simulator::ProcessExit::Done => {
                 return Ok(Outcome::Unnoticed {
                     runs: passed,

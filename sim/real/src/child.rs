@@ -1,4 +1,4 @@
-//! One run, in a process of its own, which begins again in namespaces of its own.
+//! Executes one run in a child process, which re-executes itself in private namespaces.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub(crate) struct SingleRun {
     pub(crate) cut: Option<u64>,
 }
 
-/// Runs it in another process; the report.
+/// Executes the run in a child process and returns the child's JSON report.
 pub(crate) fn run_child(single_run: &SingleRun) -> Value {
     let failed =
         |message: String| json!({"verdict": "fail", "checker": "process", "message": message});
@@ -54,7 +54,7 @@ pub(crate) fn run_child(single_run: &SingleRun) -> Value {
 }
 
 impl SingleRun {
-    /// Runs it here; `true` if everything holds.
+    /// Executes the run in this process. Returns `true` if no property was violated.
     pub(crate) fn run(&self) -> Result<bool, String> {
         network::enter()?;
         let found = scenario::find(&self.scenario).map_err(|error| error.to_string())?;
@@ -80,7 +80,7 @@ impl SingleRun {
             .map_err(fail)?;
         let result = runtime.block_on(run(&config));
         fs::create_dir_all(&self.out).map_err(fail)?;
-        // The servers' own words are there even if nothing came of the run.
+        // Save the server logs even if the run failed to produce a result.
         copy_logs(directory.path(), &self.out).map_err(fail)?;
         let result = result?;
         let page = self
@@ -90,7 +90,7 @@ impl SingleRun {
         Ok(result.violation.is_none())
     }
 
-    /// Writes history and page. The page's file.
+    /// Writes the client history and the HTML report, and returns the report's path.
     fn write_artifacts(
         &self,
         scenario: &Scenario,

@@ -1,6 +1,7 @@
-//! The command: scenarios on real processes, each run in a process and in namespaces of its own.
+//! The command line of `quorate-sim-real`. Each run gets its own process and namespaces.
 //!
-//! Exit codes: 0 everything holds, 1 a property is violated, 2 misused, or nothing can be run here.
+//! Exit codes: 0 if all runs pass, 1 if a property is violated, and 2 for a usage error or a
+//! machine that cannot run the scenarios.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 use crate::child::{SingleRun, run_child};
 use crate::table::{Cell, Row, describe, print};
 
-/// Seeds among which one is looked for that can be run here, if none is named.
+/// If no seed is specified, the first seed in this range that real processes support is used.
 const CANDIDATE_SEEDS: Range<u64> = 0..20;
 
 #[derive(Debug, Parser)]
@@ -130,13 +131,17 @@ impl Run {
                         let run = runs
                             .iter()
                             .position(|(row, at)| row * servers.len() + at == index);
-                        let run = run.expect("it was taken from there");
-                        reports.lock().expect("no panic")[run] = report;
+                        let run = run.expect("the job was taken from `runs`");
+                        reports
+                            .lock()
+                            .expect("no worker panics while holding the lock")[run] = report;
                     }
                 });
             }
         });
-        let reports = reports.into_inner().expect("no panic");
+        let reports = reports
+            .into_inner()
+            .expect("no worker panics while holding the lock");
         for ((row, _), report) in runs.iter().zip(&reports) {
             rows[*row].cells.push(Cell::from_report(report));
         }
@@ -154,7 +159,7 @@ impl Run {
         Ok(cells.all(|cell| cell.failure.is_none()))
     }
 
-    /// The row of a scenario, with the seed that it is run with.
+    /// Chooses the seed for a scenario and returns its table row, without results.
     fn row(&self, scenario: &Scenario) -> Row {
         let requested = self.seed.or(scenario.seed);
         let seeds = requested.map_or(CANDIDATE_SEEDS, |seed| seed..seed.saturating_add(1));
@@ -189,7 +194,7 @@ impl Run {
     }
 }
 
-/// The same seed in simulation.
+/// Runs the scenario with the same seed in the core simulator, for comparison.
 fn simulate(scenario: &Scenario, seed: u64) -> Cell {
     if let Some(reason) = &scenario.skipped_in_simulation {
         return Cell::skipped(reason);
@@ -210,7 +215,7 @@ fn simulate(scenario: &Scenario, seed: u64) -> Cell {
     }
 }
 
-/// One line on the way.
+/// Prints a progress line for a finished run to stderr.
 fn print_progress(report: &Value, count: usize, total: usize, elapsed: Duration) {
     let text = |name: &str| report[name].as_str().unwrap_or_default().to_owned();
     let verdict = match text("verdict").as_str() {

@@ -1,6 +1,8 @@
-//! The members of a cluster as processes, each on a machine of its own: a network namespace with an address and a folder.
+//! A cluster of server processes with fault injection. Each member runs on a "machine": a network
+//! namespace with its own address and data directory.
 //!
-//! What goes wrong may overlap: a way is cut while any of its causes lasts, and as bad as all that spoils it make it.
+//! Network faults may overlap. A link stays blocked while any partition covers it, and latency,
+//! loss and bandwidth faults on the same link combine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,35 +13,35 @@ use crate::network::{Host, LinkQuality, Network};
 use crate::process::Process;
 use crate::server::{MemberFlags, Server};
 
-/// What a small disk holds until it is to be full.
+/// The size of a member's tmpfs while no full-disk fault is active.
 const DISK_BYTES: u64 = 1 << 30;
 
-/// So often a disk is measured while its process writes.
+/// Maximum attempts to shrink a tmpfs, which can fail while the member is writing to it.
 const RESIZE_ATTEMPTS: usize = 20;
 
-/// The members, by the places of their machines.
+/// A cluster of server processes. Methods identify a member by the index of its machine.
 pub struct Cluster {
     machines: Vec<Machine>,
     server: Server,
     directory: PathBuf,
-    /// Members so far: names are never given twice.
+    /// The number of members created so far, which gives each new member a unique name.
     members_created: usize,
-    /// Ways that are cut, by what cuts them.
+    /// The blocked `(from, to)` links, by the ID of the fault that blocks them.
     partitions: BTreeMap<usize, BTreeSet<(usize, usize)>>,
-    /// How ways carry frames if nothing spoils them.
+    /// The quality of links that no fault affects.
     base_quality: LinkQuality,
-    /// What spoils the ways of a machine, by its cause.
+    /// The active link faults, each with the index of its machine, by fault ID.
     link_faults: BTreeMap<usize, (usize, LinkFault)>,
 }
 
-/// What can be wrong with the ways of a machine.
+/// A fault that degrades all links between one machine and its peers.
 #[derive(Clone, Copy, Debug)]
 pub enum LinkFault {
-    /// They take so many times as long.
+    /// Multiplies the latency by this factor.
     Slow(u64),
-    /// They lose so many frames in a million.
+    /// Drops this many frames per million.
     Lossy(u32),
-    /// They carry so many bytes in a second.
+    /// Limits the bandwidth to this many bytes per second.
     Narrow(u64),
 }
 
@@ -49,25 +51,25 @@ struct Machine {
     data: PathBuf,
     process: Process,
     state: State,
-    /// It is cut off from all others.
+    /// Whether the machine is disconnected from all peers and clients, to simulate power loss.
     is_powered_off: bool,
-    /// The folder that is a file system of its own, if it has one.
+    /// The mount point of the machine's tmpfs, if [`Cluster::limit_disks`] created one.
     disk: Option<PathBuf>,
 }
 
-/// What a member's process does.
+/// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It runs.
+    /// The process is running.
     Up,
-    /// It stands still.
+    /// The process is stopped by SIGSTOP.
     Paused,
-    /// It was killed, or has ended.
+    /// The process was killed, has exited or has not been started.
     Down,
 }
 
 impl Cluster {
-    /// Machines for so many members of a server, on an own network; nothing runs yet.
+    /// Creates `members` machines on `network` without starting any process.
     pub fn new(
         network: &Network,
         server: Server,
@@ -93,7 +95,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A machine with a new member on it, whose data directory is not there yet.
+    /// Creates a machine with a newly named member. The data directory is not created.
     fn new_machine(&mut self, host: Host, disk: Option<PathBuf>) -> Machine {
         self.members_created += 1;
         let name = format!("m{}", self.members_created);
@@ -112,7 +114,7 @@ impl Cluster {
         }
     }
 
-    /// Gives each machine a file system of its own, which can be full.
+    /// Mounts a separate tmpfs for each machine, which [`Self::fill_disk`] can shrink.
     pub fn limit_disks(&mut self) -> Result<(), String> {
         for machine in &mut self.machines {
             let disk = self.directory.join(format!("disk-{}", machine.name));
@@ -124,7 +126,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Only so many more bytes fit on a machine's disk; nothing ends that.
+    /// Shrinks a machine's disk so that `free_bytes` remain, or restores its size if that is
+    /// `None`.
     pub fn fill_disk(&self, index: usize, free_bytes: Option<u64>) -> Result<(), String> {
         let Some(disk) = &self.machines[index].disk else {
             return Ok(());
@@ -132,7 +135,7 @@ impl Cluster {
         let Some(free_bytes) = free_bytes else {
             return mount(disk, &format!("remount,size={DISK_BYTES}"));
         };
-        // A member may write between the measurement and the change, which is then refused.
+        // The remount fails if the member exceeds the new size after the usage was measured.
         let mut filled = Ok(());
         for _ in 0..RESIZE_ATTEMPTS {
             let size = used_bytes(disk)? + free_bytes;
@@ -144,7 +147,7 @@ impl Cluster {
         filled
     }
 
-    /// Starts the founding members.
+    /// Starts all initial members as a new cluster.
     pub fn bootstrap(&mut self) -> Result<(), String> {
         let pair = |index| format!("{}={}", self.name(index), self.peer_url(index));
         let initial: Vec<_> = (0..self.size()).map(pair).collect();
@@ -152,7 +155,8 @@ impl Cluster {
         (0..self.size()).try_for_each(|index| self.launch(index, &initial, "new"))
     }
 
-    /// Starts a member for the first time.
+    /// Starts a member for the first time, with `initial` as `--initial-cluster` and `state` as
+    /// `--initial-cluster-state`.
     pub fn launch(&mut self, index: usize, initial: &str, state: &str) -> Result<(), String> {
         let (peer_url, client_url) = (self.peer_url(index), self.client_url(index));
         let machine = &mut self.machines[index];
@@ -171,8 +175,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The member of a machine is gone with its disk; another one gets its place, its address and an empty folder, and is
-    /// still to be launched.
+    /// Kills a member, deletes its data, and assigns its machine and address to a new member. Call
+    /// [`Self::launch`] to start the new member.
     pub fn replace(&mut self, index: usize) {
         let old = &mut self.machines[index];
         old.process.kill();
@@ -186,51 +190,52 @@ impl Cluster {
         };
     }
 
-    /// How many machines there are.
+    /// Returns the number of machines.
     pub fn size(&self) -> usize {
         self.machines.len()
     }
 
-    /// What a member is called.
+    /// Returns a member's name.
     pub fn name(&self, index: usize) -> &str {
         &self.machines[index].name
     }
 
-    /// Where a member keeps its data.
+    /// Returns a member's data directory.
     pub fn data(&self, index: usize) -> &Path {
         &self.machines[index].data
     }
 
-    /// What a member's process does.
+    /// Returns the state of a member's process.
     pub fn state(&self, index: usize) -> State {
         self.machines[index].state
     }
 
-    /// Where a member listens for clients.
+    /// Returns a member's client URL.
     pub fn client_url(&self, index: usize) -> String {
         format!("http://{}:2379", self.machines[index].host.address)
     }
 
-    /// Where a member listens for members.
+    /// Returns a member's peer URL.
     pub fn peer_url(&self, index: usize) -> String {
         format!("http://{}:2380", self.machines[index].host.address)
     }
 
-    /// `kill -9`.
+    /// Kills a member's process with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         machine.process.kill();
         machine.state = State::Down;
     }
 
-    /// The machine is cut off from all others, and its process is killed.
+    /// Simulates power loss: disconnects the machine and then kills its process, so that peers get
+    /// no connection reset.
     pub fn power_off(&mut self, index: usize) {
         self.machines[index].is_powered_off = true;
         self.update_links();
         self.kill(index);
     }
 
-    /// Starts a process again, if it does not run.
+    /// Reconnects a powered-off machine, and starts its process if it is down.
     pub fn restart(&mut self, index: usize) -> Result<(), String> {
         if self.machines[index].is_powered_off {
             self.machines[index].is_powered_off = false;
@@ -244,7 +249,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGSTOP or SIGCONT.
+    /// Pauses a member's process with SIGSTOP, or resumes it with SIGCONT.
     pub fn pause(&mut self, index: usize, is_paused: bool) {
         let machine = &mut self.machines[index];
         let (from, to, signal) = match is_paused {
@@ -257,7 +262,8 @@ impl Cluster {
         }
     }
 
-    /// Why a process has ended by itself; it is down from now on.
+    /// If a member's process has exited on its own, marks the member as down and returns the
+    /// reason.
     pub fn poll_exit(&mut self, index: usize) -> Option<String> {
         let machine = &mut self.machines[index];
         let status = machine
@@ -270,12 +276,13 @@ impl Cluster {
         Some(format!("{} exited ({status}): {reason}", machine.name))
     }
 
-    /// Resets all connections of a machine.
+    /// Resets all TCP connections of a machine.
     pub fn reset_connections(&self, index: usize) -> Result<(), String> {
         self.machines[index].host.reset_connections()
     }
 
-    /// Cuts ways between machines for a cause, or ends what it has cut.
+    /// Blocks the given `(from, to)` links on behalf of `fault_id`. `None` heals that fault's
+    /// partition.
     pub fn set_partition(&mut self, fault_id: usize, links: Option<BTreeSet<(usize, usize)>>) {
         match links {
             Some(links) => self.partitions.insert(fault_id, links),
@@ -284,7 +291,7 @@ impl Cluster {
         self.update_links();
     }
 
-    /// Spoils the ways of a machine for a cause, or ends that.
+    /// Degrades the links of one machine on behalf of `fault_id`. `None` removes that fault.
     pub fn set_link_fault(&mut self, fault_id: usize, fault: Option<(usize, LinkFault)>) {
         match fault {
             Some(fault) => self.link_faults.insert(fault_id, fault),
@@ -293,7 +300,7 @@ impl Cluster {
         self.update_links();
     }
 
-    /// From now on nothing is wrong with any way.
+    /// Removes all partitions and link faults, including the baseline latency and loss.
     pub fn heal_network(&mut self) {
         self.partitions.clear();
         self.link_faults.clear();
@@ -301,7 +308,7 @@ impl Cluster {
         self.update_links();
     }
 
-    /// Makes each way what it should be by all that is known.
+    /// Reconfigures every link from the active partitions, link faults and powered-off machines.
     fn update_links(&self) {
         for (from, machine) in self.machines.iter().enumerate() {
             machine.host.block_clients(machine.is_powered_off);
@@ -369,7 +376,7 @@ fn mount(directory: &Path, options: &str) -> Result<(), String> {
     }
 }
 
-/// Bytes that files have on a file system of its own.
+/// Returns the bytes in use on the file system that contains `directory`.
 fn used_bytes(directory: &Path) -> Result<u64, String> {
     let output = Command::new("df")
         .args(["--block-size=1", "--output=used"])

@@ -1,12 +1,12 @@
-//! Clusters of real processes, each member in a network namespace of its own, and the simulator's scenarios on them.
+//! Runs the simulator's scenarios against real server processes, each in its own network namespace.
 //!
 //! ```text
-//!   scenario + seed ─► world: faults ─► cluster ─► processes (SIGKILL, SIGSTOP, small disks)
-//!                                          └─────► network (cuts, loss, delay)
-//!        clients of sim/clients ──────────────────► members ─► their logs ─► judge, history, page
+//!   scenario + seed ─► world: faults ─► cluster ─► processes (SIGKILL, SIGSTOP, full disks)
+//!                                          └─────► network (partitions, loss, latency)
+//!   clients from sim/clients ─► members ─► WALs ─► checkers, history, HTML report
 //! ```
 //!
-//! The lower modules know nothing of scenarios; `quorate-bench` drives its clusters with them, too.
+//! Only [`world`] depends on scenarios. `quorate-bench` uses the other modules to run its clusters.
 #![forbid(unsafe_code)]
 
 pub mod cluster;

@@ -1,4 +1,5 @@
-//! The log of a member, read from its files while it is down: etcd and Quorate have the same format.
+//! Reads the Raft log from the WAL files of a stopped or idle member. etcd and Quorate use the same
+//! WAL format.
 
 use std::fs;
 use std::path::Path;
@@ -10,10 +11,12 @@ use quorate_proto::raftpb::Entry;
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::random::{Purpose, Stream};
 
-/// Frames are followed by zeros; a reader must see some.
+/// The minimum zero padding after the last frame of a copied segment. The WAL reader needs zeros
+/// there to detect the end.
 const PADDING_BYTES: usize = 4096;
 
-/// All entries that the log of a data directory holds. The files stay as they are: a copy is opened.
+/// Returns all Raft entries in the WAL of data directory `data`. Recovery runs on an in-memory
+/// copy, so the files are not modified.
 pub fn read(data: &Path) -> Result<Vec<Entry>, String> {
     let options = wal::Options {
         segment_bytes: PADDING_BYTES as u64,

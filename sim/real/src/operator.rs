@@ -1,7 +1,8 @@
-//! What an operator asks a cluster: of any of its members, again until it is done.
+//! Administrative requests (membership, leadership, compaction, alarms) that are retried across
+//! members until they succeed.
 //!
-//! An answer that is lost on its way leaves open whether the change was made, so each of these looks first, or takes the
-//! refusal that says that it has been made for success.
+//! A lost response leaves the outcome unknown, so retries must be idempotent. Each operation either
+//! checks the current state first or treats an "already done" error as success.
 
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::retry::{until, until_with_attempt_timeout};
 
-/// How long one member may take to answer before the next one is asked.
+/// How long to wait for one member's response before trying the next member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection that is made when it is needed.
+/// Returns a gRPC channel to `url` that connects on first use.
 pub fn channel(url: &str) -> Result<Channel, String> {
     let endpoint =
         Endpoint::from_shared(url.to_string()).map_err(|error| format!("{url}: {error}"))?;
@@ -32,13 +33,15 @@ fn describe_error(url: &str) -> impl Fn(Status) -> String {
     move |status| format!("{url}: {}", status.message())
 }
 
-/// Asks one member after the other, round and round.
+/// Tries `send` on each member in round-robin order until it succeeds or the overall timeout
+/// expires.
 async fn retry_on_any_member<T>(
     description: &str,
     urls: &[String],
     send: impl AsyncFn(&str) -> Result<T, String>,
 ) -> Result<T, String> {
-    let round_timeout = MEMBER_TIMEOUT * (u32::try_from(urls.len()).expect("a few members") + 1);
+    let round_timeout =
+        MEMBER_TIMEOUT * (u32::try_from(urls.len()).expect("the member count fits in a u32") + 1);
     until_with_attempt_timeout(description, round_timeout, async || {
         let mut last_error = "no member to send the request to".to_string();
         for url in urls {
@@ -53,7 +56,7 @@ async fn retry_on_any_member<T>(
     .await
 }
 
-/// The members, by a linearizable read of one of them.
+/// Returns the member list, using a linearizable read on the member at `url`.
 pub async fn list(url: &str) -> Result<Vec<pb::Member>, String> {
     let mut client = ClusterClient::new(channel(url)?);
     let request = pb::MemberListRequest { linearizable: true };
@@ -64,7 +67,7 @@ pub async fn list(url: &str) -> Result<Vec<pb::Member>, String> {
     Ok(response.into_inner().members)
 }
 
-/// Adds a learner; returns its id and all members.
+/// Adds a learner, and returns its ID and the new member list.
 pub async fn add_learner(
     urls: &[String],
     peer_url: &str,
@@ -95,7 +98,7 @@ pub async fn add_learner(
     .await
 }
 
-/// Makes a learner a voter, as soon as it is in sync.
+/// Promotes a learner to a voter, retrying until the learner has caught up.
 pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
     retry_on_any_member("promoting a learner", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
@@ -123,14 +126,14 @@ pub async fn remove(urls: &[String], id: u64) -> Result<(), String> {
     .await
 }
 
-/// What a member says of itself.
+/// Returns the `Status` response of the member at `url`.
 pub async fn status(url: &str) -> Result<pb::StatusResponse, String> {
     let mut client = MaintenanceClient::new(channel(url)?);
     let response = client.status(pb::StatusRequest {}).await;
     Ok(response.map_err(describe_error(url))?.into_inner())
 }
 
-/// The id of the member that leads, by its own word.
+/// Waits until a member reports that it is the leader, and returns its ID.
 pub async fn leader(urls: &[String]) -> Result<u64, String> {
     retry_on_any_member("waiting for a leader", urls, async |url| {
         let status = status(url).await?;
@@ -143,7 +146,7 @@ pub async fn leader(urls: &[String]) -> Result<u64, String> {
     .await
 }
 
-/// Gives the leadership to a member.
+/// Transfers leadership to the member `target_id`.
 pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> {
     retry_on_any_member("transferring leadership", urls, async |url| {
         let status = status(url).await?;
@@ -161,12 +164,12 @@ pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> 
     .await
 }
 
-/// The revision of the newest write.
+/// Returns the cluster's current revision, using a linearizable read.
 pub async fn revision(urls: &[String]) -> Result<i64, String> {
     retry_on_any_member("waiting for a linearizable read", urls, read).await
 }
 
-/// A linearizable read by one member; the revision that it was answered from.
+/// Performs a linearizable read on the member at `url`, and returns the response's revision.
 pub async fn read(url: &str) -> Result<i64, String> {
     let mut client = KvClient::new(channel(url)?);
     let get = pb::RangeRequest {
@@ -178,7 +181,8 @@ pub async fn read(url: &str) -> Result<i64, String> {
     Ok(header.map_or(0, |header| header.revision))
 }
 
-/// One write of a key that is not judged. Perhaps it was made though it was refused.
+/// Writes a key once, outside the checked history, and returns the revision. The write may have
+/// taken effect even if this returns an error.
 pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
     let mut client = KvClient::new(channel(url)?);
     let put = pb::PutRequest {
@@ -191,7 +195,7 @@ pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
     Ok(header.map_or(0, |header| header.revision))
 }
 
-/// Forgets what was before a revision, everywhere.
+/// Compacts the key history up to `revision`, and waits for the physical compaction.
 pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
     retry_on_any_member("compacting", urls, async |url| {
         let mut client = KvClient::new(channel(url)?);
@@ -209,7 +213,7 @@ pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
     .await
 }
 
-/// Has a member give back the room of what is compacted.
+/// Defragments the member at `url`, to reclaim the space freed by compaction.
 pub async fn defragment(url: &str) -> Result<(), String> {
     until("defragmenting a member", async || {
         let mut client = MaintenanceClient::new(channel(url)?);
@@ -219,7 +223,7 @@ pub async fn defragment(url: &str) -> Result<(), String> {
     .await
 }
 
-/// The alarms that are raised.
+/// Returns the active alarms.
 pub async fn alarms(urls: &[String]) -> Result<Vec<pb::AlarmMember>, String> {
     retry_on_any_member("listing alarms", urls, async |url| {
         alarm(url, AlarmAction::Get, pb::AlarmMember::default()).await
@@ -227,7 +231,7 @@ pub async fn alarms(urls: &[String]) -> Result<Vec<pb::AlarmMember>, String> {
     .await
 }
 
-/// Ends one alarm.
+/// Disarms one alarm.
 pub async fn disarm(urls: &[String], target: pb::AlarmMember) -> Result<(), String> {
     retry_on_any_member("disarming an alarm", urls, async |url| {
         alarm(url, AlarmAction::Deactivate, target)
@@ -252,7 +256,8 @@ async fn alarm(
     Ok(response.into_inner().alarms)
 }
 
-/// All members as a new one is to be told of them: it has no name yet.
+/// Formats the `--initial-cluster` value for a joining member. `own_name` is needed because a
+/// member has no name in the member list until it has started.
 pub fn initial_cluster(listed: &[pb::Member], own_id: u64, own_name: &str) -> String {
     let pairs = listed.iter().flat_map(|member| {
         let name = if member.id == own_id {

@@ -1,12 +1,12 @@
-//! One server as a process of this machine, with a file for what it prints, and everything that may happen to it.
+//! Starts, signals and kills one server process, and captures its output in a log file.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-/// A server that can be started again and again with the same arguments.
+/// A server process that can be restarted with the same arguments. Dropping it kills the process.
 pub struct Process {
-    /// The program and what comes before the server's own arguments.
+    /// An optional wrapper command, followed by the server binary.
     command: Vec<String>,
     arguments: Vec<String>,
     log: PathBuf,
@@ -14,9 +14,10 @@ pub struct Process {
 }
 
 impl Process {
-    /// Not yet started. `command` is the server's binary, perhaps after a command that runs it elsewhere.
+    /// Creates the process without starting it. `command` is the server binary, optionally preceded
+    /// by a wrapper such as `ip netns exec`.
     pub fn new(command: Vec<String>, arguments: Vec<String>, log: PathBuf) -> Self {
-        assert!(!command.is_empty(), "a process has a program");
+        assert!(!command.is_empty(), "the command is not empty");
         Self {
             command,
             arguments,
@@ -25,30 +26,33 @@ impl Process {
         }
     }
 
-    /// Which program it is from its next start on, run where the one before was.
+    /// Replaces the server binary for future starts, and keeps the wrapper command.
     pub fn set_binary(&mut self, binary: &Path) {
-        let last = self.command.last_mut().expect("a process has a program");
+        let last = self.command.last_mut().expect("the command is not empty");
         *last = binary.to_string_lossy().into_owned();
     }
 
-    /// What it is started with from now on.
+    /// Replaces the server's arguments for future starts.
     pub fn set_arguments(&mut self, arguments: Vec<String>) {
         self.arguments = arguments;
     }
 
-    /// It is run by this command from now on.
+    /// Prepends `command` as a wrapper for future starts.
     pub fn wrap_with(&mut self, command: &[String]) {
         self.command.splice(0..0, command.iter().cloned());
     }
 
-    /// What it is also started with from now on.
+    /// Appends to the server's arguments for future starts.
     pub fn add_arguments(&mut self, more: impl IntoIterator<Item = String>) {
         self.arguments.extend(more);
     }
 
-    /// Starts it; it does not run.
+    /// Starts the process. Panics if it was already started and has not been killed since.
     pub fn start(&mut self) -> Result<(), String> {
-        assert!(self.child.is_none(), "it is started once at a time");
+        assert!(
+            self.child.is_none(),
+            "the previous process must be killed before a restart"
+        );
         let fail = |error: std::io::Error| format!("{}: {error}", self.command.join(" "));
         let log = File::options()
             .create(true)
@@ -67,17 +71,17 @@ impl Process {
         Ok(())
     }
 
-    /// The process's number, if it runs.
+    /// Returns the process ID, or `None` before a start and after a kill.
     pub fn id(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// The file with all that it prints.
+    /// Returns the path of the file that captures the process's stdout and stderr.
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// `kill -9`, and waits until the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -94,14 +98,15 @@ impl Process {
         }
     }
 
-    /// How it ended, if it was started and has ended by itself or by a signal.
+    /// Returns the exit status if the process has exited since it was started. Does not block.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child
             .as_mut()
             .and_then(|child| child.try_wait().ok().flatten())
     }
 
-    /// Why it has ended, by its own log: the last line about a panic or what is fatal, or else about an error.
+    /// Returns the log line that best explains an exit: the last panic or fatal message, otherwise
+    /// the last error, otherwise the last line.
     pub fn exit_reason(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -118,7 +123,7 @@ impl Process {
             .to_owned()
     }
 
-    /// The last lines that it has printed.
+    /// Returns the last 12 lines of the process's log.
     pub fn last_lines(&self) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = text.lines().rev().take(12).collect();

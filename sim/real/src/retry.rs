@@ -1,16 +1,17 @@
-//! Waiting for what must come: every wait here has a condition and an end.
+//! Retry loops with a deadline, for waiting on a cluster without fixed sleeps.
 
 pub use crate::compat::retry::*;
 use std::time::{Duration, Instant};
 
-/// How long a cluster may take for anything that it is waited for.
+/// The overall timeout for any wait on a cluster.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one attempt may take: a request to a member that hangs is made anew.
+/// The default timeout of one attempt, so that a request to an unresponsive member is retried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between two attempts.
+/// The delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// Attempts something until it works; the error says what was waited for and what the last attempt said.
+/// Retries `attempt` until it succeeds. After [`WAIT_TIMEOUT`], returns an error that contains
+/// `description` and the last attempt's error.
 pub async fn until<T>(
     description: &str,
     attempt: impl AsyncFnMut() -> Result<T, String>,
@@ -18,7 +19,7 @@ pub async fn until<T>(
     until_with_attempt_timeout(description, ATTEMPT_TIMEOUT, attempt).await
 }
 
-/// The same with another limit on each attempt.
+/// Retries `attempt` like [`until`], but abandons each attempt after `attempt_timeout`.
 pub async fn until_with_attempt_timeout<T>(
     description: &str,
     attempt_timeout: Duration,

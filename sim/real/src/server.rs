@@ -1,38 +1,39 @@
-//! A server's program, and how a member of it is told its name and addresses: by etcd's classic flags.
+//! Describes the server binary under test, and builds the etcd flags that give a member its name
+//! and addresses.
 
 pub use crate::compat::server::*;
 use std::path::{Path, PathBuf};
 
-/// A server program.
+/// A server binary and the flags that all its members share.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// As it is called in reports.
+    /// The binary's file name, which identifies the server in reports.
     pub name: String,
-    /// The program.
+    /// The absolute path of the binary.
     pub binary: PathBuf,
-    /// Flags for every member.
+    /// Extra flags that are passed to every member.
     pub flags: Vec<String>,
 }
 
-/// Where a member is, and what it belongs to.
+/// The name, data directory and URLs of one member.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberFlags<'a> {
-    /// Its name.
+    /// The member's name.
     pub name: &'a str,
-    /// Its data directory.
+    /// The member's data directory.
     pub data: &'a Path,
-    /// Where it listens for members.
+    /// The URL on which the member listens for peers.
     pub peer_url: &'a str,
-    /// Where it listens for clients.
+    /// The URL on which the member listens for clients.
     pub client_url: &'a str,
-    /// What tells its cluster from others.
+    /// The `--initial-cluster-token`, which distinguishes this cluster from others.
     pub token: &'a str,
 }
 
 impl Server {
-    /// A program with flags for every member.
+    /// Describes the server at `binary`. Fails if that file does not exist.
     pub fn new(binary: &Path, flags: &[String]) -> Result<Self, String> {
-        // Members may run with another working directory or name space, so the path is whole.
+        // Use an absolute path, because members may run in another working directory or namespace.
         let binary = std::path::absolute(binary).map_err(|error| error.to_string())?;
         if !binary.is_file() {
             return Err(format!("server binary not found: {}", binary.display()));
@@ -45,15 +46,15 @@ impl Server {
         })
     }
 
-    /// Whether it is etcd itself.
+    /// Returns whether the binary is etcd, based on its file name.
     pub fn is_etcd(&self) -> bool {
         self.name.contains("etcd")
     }
 }
 
 impl MemberFlags<'_> {
-    /// The flags of a member. `initial_cluster` lists it with the others, as `NAME=URL,NAME=URL`; `state` is `new` or
-    /// `existing`.
+    /// Returns the member's command-line arguments. `initial_cluster` lists all members as
+    /// `NAME=URL,NAME=URL`, and `state` is `new` or `existing`.
     pub fn arguments(&self, initial_cluster: &str, state: &str) -> Vec<String> {
         let flags = [
             ("--name", self.name),

@@ -1,22 +1,22 @@
-//! The table: a row for each scenario, a column for each world.
+//! Prints the results table: one row per scenario, with columns for the simulator and each server.
 
 use quorate_sim::check::Property;
 use serde_json::Value;
 
-/// A scenario.
+/// The results of one scenario.
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) seed: u64,
-    /// Why it is not run.
+    /// The reason why the scenario was skipped, if it was.
     pub(crate) skipped: Option<String>,
-    /// Simulation first, then each server.
+    /// The simulator's result, followed by the result for each server.
     pub(crate) cells: Vec<Cell>,
 }
 
-/// What a run came to.
+/// The result of one run.
 pub(crate) struct Cell {
     pub(crate) verdict: String,
-    /// What does not hold, and what shows it.
+    /// The violated property and its evidence, if the run failed.
     pub(crate) failure: Option<String>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn describe(checker: &str, message: &str) -> String {
     }
 }
 
-/// Prints all rows, what is wrong, and how much holds.
+/// Prints the table, the details of each failure, and the totals.
 pub(crate) fn print(rows: &[Row], servers: &[&str]) {
     let titles: Vec<_> = ["simulation"].iter().chain(servers).copied().collect();
     let columns: Vec<_> = titles.iter().map(|title| format!("{title:<20}")).collect();

@@ -1,4 +1,4 @@
-//! The command, as far as it says something without a cluster.
+//! Command-line tests of `quorate-sim-real` that do not start a cluster.
 
 use std::process::{Command, Output};
 
@@ -8,7 +8,7 @@ fn run(arguments: &[&str]) -> Output {
         .args(arguments)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
         .output()
-        .expect("the command is there")
+        .unwrap()
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! The command: many seeds, each in a process of its own.
+//! The command line of `cargo sim-shell`, which runs each seed in a separate process.
 //!
-//! A process a seed, since statics and thread-locals of libraries survive a run and would make the next one depend on
-//! it. Exit codes: 0 everything holds, 1 a property is violated, 2 misused.
+//! Libraries keep statics and thread-locals after a run, so runs in one process would not be
+//! independent. The exit code is 0 on success, 1 if a property is violated and 2 for invalid usage.
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
@@ -13,14 +13,14 @@ use clap::{Parser, Subcommand};
 use quorate_server::simulated::EXITED;
 use serde_json::{Value, json};
 
-use crate::options::{FAULTS_KEY, Options};
+use crate::options::{FAULTS, Options};
 use crate::run::{Report, run};
 use crate::subjects::RunList;
 
-/// Real time after which a run counts as hanging.
+/// The wall-clock time after which a run is reported as hung.
 const WALL_MAX: Duration = Duration::from_secs(300);
 
-/// Between two lines of progress.
+/// The time between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Parser)]
@@ -88,7 +88,7 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
     parsed.ok_or_else(|| "expected a non-empty range such as 0..100".to_owned())
 }
 
-/// Runs the command.
+/// Parses the command line, runs the subcommand and returns the exit code.
 pub fn main() -> ExitCode {
     match Arguments::parse().command {
         Action::Run {
@@ -110,7 +110,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs one seed here.
+/// Runs one seed in this process and prints its report as JSON.
 fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     let options = match options_of(seed, scenario) {
         Ok(options) => options,
@@ -118,16 +118,16 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     };
     let panicked = catch_panics();
     if std::env::var_os("RUST_LOG").is_some() {
-        // The members' own log lines, among those of the trace.
+        // Interleave the servers' log output with the trace.
         madsim::runtime::init_logger();
     }
-    // Not of the simulated world: real time, for a run that spins.
+    // A watchdog thread outside the simulation, which uses real time to catch a run that spins.
     std::thread::spawn(|| {
         std::thread::sleep(WALL_MAX);
         eprintln!("the run exceeded its wall-clock time limit and appears to hang");
         std::process::exit(1);
     });
-    // A fresh thread, whose hash maps take their keys from the seed.
+    // Run on a new thread, so that its hash maps derive their random keys from the seed.
     let result = std::thread::spawn(move || run(seed, options, verbose)).join();
     let line = match &result {
         Ok(report) => describe(seed, report),
@@ -163,13 +163,14 @@ fn options_of(seed: u64, scenario: Option<&str>) -> Result<Options, String> {
     }
 }
 
-/// The command that shows a run again.
+/// Returns the shell command that reproduces a run.
 fn repro(seed: u64, scenario: Option<&str>) -> String {
     let file = scenario.map_or(String::new(), |file| format!(" {file}"));
     format!("cargo sim-shell repro {seed}{file}")
 }
 
-/// Keeps the first panic that is not the end of a simulated process.
+/// Installs a panic hook that saves the first panic message. The hook ignores the panics that
+/// simulate a process exit.
 fn catch_panics() -> &'static Mutex<String> {
     static FIRST: Mutex<String> = Mutex::new(String::new());
     std::panic::set_hook(Box::new(|panic| {
@@ -211,27 +212,27 @@ fn describe(seed: u64, report: &Report) -> Value {
     })
 }
 
-/// Runs one seed in a process of its own.
+/// Runs one seed in a child process and returns its JSON report.
 fn run_in_child(seed: u64, scenario: Option<&str>) -> Value {
     let start = Instant::now();
-    let binary = std::env::current_exe().expect("this program has a path");
+    let binary = std::env::current_exe().expect("the path of the current binary is available");
     let result = Command::new(binary)
         .args(["one", &seed.to_string()])
         .args(scenario)
         .output();
-    let output = result.expect("this program can be started again");
+    let output = result.expect("the current binary can be spawned");
     let text = String::from_utf8_lossy(&output.stdout);
     let last = text.lines().last().unwrap_or_default();
     let mut line: Value = serde_json::from_str(last).unwrap_or_else(|_| {
-        let parts = String::from_utf8_lossy(&output.stderr).into_owned();
-        json!({"seed": seed, "verdict": "violated", "property": "process", "detail": parts})
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        json!({"seed": seed, "verdict": "violated", "property": "process", "detail": stderr})
     });
     line["scenario"] = json!(scenario);
     line["wall_seconds"] = json!(start.elapsed().as_secs_f64());
     line
 }
 
-/// Gives each seed to `work`, `jobs` at once.
+/// Calls `work` for each seed, on `jobs` threads.
 fn for_each_seed(seeds: (u64, u64), jobs: usize, work: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(seeds.0);
     std::thread::scope(|scope| {
@@ -249,12 +250,12 @@ fn for_each_seed(seeds: (u64, u64), jobs: usize, work: impl Fn(u64) + Sync) {
     });
 }
 
-/// What many runs came to.
+/// Statistics accumulated over all runs.
 struct Totals {
     start: Instant,
     last_progress: Instant,
     runs: u64,
-    /// The command that shows each failure again, and what it was.
+    /// The reproduction command and the description of each failure.
     failed: Vec<(String, String)>,
     sim_seconds: f64,
     counts: BTreeMap<String, u64>,
@@ -332,7 +333,7 @@ fn run_all(subjects: &RunList, jobs: usize, as_json: bool) -> ExitCode {
         sim_seconds: 0.0,
         counts: BTreeMap::new(),
         facts: BTreeMap::new(),
-        faults: FAULTS_KEY
+        faults: FAULTS
             .iter()
             .map(|(_, name)| ((*name).to_owned(), 0))
             .collect(),
@@ -341,9 +342,14 @@ fn run_all(subjects: &RunList, jobs: usize, as_json: bool) -> ExitCode {
     for_each_seed((0, runs.len() as u64), jobs, |number| {
         let (seed, file) = &runs[number as usize];
         let line = run_in_child(*seed, file.as_deref());
-        totals.lock().expect("no thread panics").add(&line, as_json);
+        totals
+            .lock()
+            .expect("no thread panics while holding the lock")
+            .add(&line, as_json);
     });
-    let totals = totals.into_inner().expect("no thread panics");
+    let totals = totals
+        .into_inner()
+        .expect("no thread panics while holding the lock");
     if !as_json {
         totals.end();
         subjects.print_skipped();
@@ -365,10 +371,15 @@ fn check_determinism(seeds: (u64, u64), jobs: usize) -> ExitCode {
         let (one, other) = (run_in_child(seed, None), run_in_child(seed, None));
         let hash = |line: &Value| line["trace_hash"].as_str().map(str::to_owned);
         if hash(&one).is_none() || hash(&one) != hash(&other) {
-            differing.lock().expect("no thread panics").push(seed);
+            differing
+                .lock()
+                .expect("no thread panics while holding the lock")
+                .push(seed);
         }
     });
-    let mut differing = differing.into_inner().expect("no thread panics");
+    let mut differing = differing
+        .into_inner()
+        .expect("no thread panics while holding the lock");
     differing.sort_unstable();
     println!(
         "{} seeds run twice, {} nondeterministic",
@@ -385,15 +396,15 @@ fn check_determinism(seeds: (u64, u64), jobs: usize) -> ExitCode {
     }
 }
 
-/// The first line in which two traces of a seed differ.
+/// Runs `seed` twice with tracing, and returns the first pair of lines that differ.
 fn first_difference(seed: u64) -> String {
-    let binary = std::env::current_exe().expect("this program has a path");
+    let binary = std::env::current_exe().expect("the path of the current binary is available");
     let trace = || {
         let mut command = Command::new(&binary);
         let result = command
             .args(["one", &seed.to_string(), "--verbose"])
             .output();
-        let output = result.expect("this program can be started again");
+        let output = result.expect("the current binary can be spawned");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let (one, other) = (trace(), trace());

@@ -1,11 +1,13 @@
-//! The machines: where members run, and what can be done to them.
+//! The simulated machines of the madsim tier, and the process and network faults that can be
+//! injected into them.
 //!
 //! ```text
-//!   10.0.0.1 .. 10.0.0.n   members, clients on port 2379, peers on 2380        10.0.1.1 ..   clients
+//!   10.0.0.1 .. 10.0.0.n   members (client port 2379, peer port 2380)
+//!   10.0.1.1 ..            clients
 //! ```
 //!
-//! A machine is a madsim node with a `SimDisk`. Whenever its process starts it gets a new handle of the disk, so that
-//! no destructor of the old one writes anything.
+//! A member's machine is a madsim node with a `SimDisk`. Each process start takes a new handle to
+//! the disk, so that destructors of the previous process cannot write to it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -24,7 +26,7 @@ use crate::machines::{self, member_ip};
 use crate::options::Options;
 use crate::world;
 
-/// The machines of the members and of the clients.
+/// The madsim nodes that run the members and the clients.
 pub struct Cluster {
     members: Vec<Machine>,
     clients: Vec<NodeHandle>,
@@ -34,16 +36,16 @@ struct Machine {
     node: NodeHandle,
     ip: IpAddr,
     state: State,
-    /// How often it had been started when it was asked to stop.
+    /// The machine's process start count at the time when it was sent SIGINT.
     starts: u64,
 }
 
-/// What a member's process does.
+/// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Up,
     Paused,
-    /// Being asked to stop.
+    /// The process was sent SIGINT and has not been restarted yet.
     Stopping,
     Down,
 }
@@ -52,7 +54,7 @@ fn client_ip(client: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 1, client as u8 + 1).into()
 }
 
-/// The configuration of a member, from the flags that a user would give.
+/// Builds a member's configuration by parsing the flags that a user would pass.
 fn configuration(machine: usize, options: &Options) -> Config {
     let peer = |machine: usize| format!("http://{}:2380", member_ip(machine));
     let cluster: Vec<_> = (0..options.members)
@@ -87,17 +89,18 @@ fn configuration(machine: usize, options: &Options) -> Config {
     }
 }
 
-/// The life of a member's process.
+/// Runs a member's process, and retries while it fails to start because of a disk fault.
 async fn supervise(machine: usize) {
-    // A fuse may blow while it starts: then the power comes back, and it starts again.
+    // A crash point can cut the power during startup. The next attempt restores it.
     while !start(machine).await {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// Starts a process and waits for its end; false when it did not start for want of power.
+/// Starts a member's process and waits for it to exit. Returns `false` if an injected disk fault
+/// prevented the start, so that the caller should retry.
 async fn start(machine: usize) -> bool {
-    // Of a process that ended by itself the sockets are still there.
+    // Close the sockets that the previous process left open if it exited by itself.
     NetSim::current().reset_node(madsim::plugin::node());
     let (config, tuning, disk) = world::with(|world| {
         let disk = &world.disks[machine];
@@ -117,10 +120,11 @@ async fn start(machine: usize) -> bool {
             world::note(|| format!("m{machine} has stopped"));
             true
         }
-        // The fault is ours: an operator starts the process again.
+        // An injected fault caused the error, so restart the process as an operator would.
         Err(_) if world::with(|world| world.disks[machine].is_powered_off()) => false,
         Err(error) if error.to_string().ends_with("input/output error") => false,
-        // A sector that is half written is damage: it is refused, and an operator repairs it.
+        // The member is right to reject a torn sector. Repair the disk as an operator would, then
+        // retry.
         Err(error) if world::with(|world| world.disks[machine].is_corrupted()) => {
             world::note(|| format!("m{machine} refuses to start from its damaged disk: {error}"));
             world::with(|world| {
@@ -131,16 +135,17 @@ async fn start(machine: usize) -> bool {
         }
         Err(error) => {
             let detail = format!("m{machine} cannot start: {error}");
-            world::failure(Violation::new("converge.live", detail));
+            world::violated(Violation::new("converge.live", detail));
             true
         }
     }
 }
 
 impl Cluster {
-    /// Starts all members.
+    /// Creates a machine for each member and starts its process.
     pub fn start() -> Self {
-        // The one that looks on has an address, too: it asks members when all is over.
+        // The test driver needs an IP address too, because it queries the members at the end of the
+        // run.
         NetSim::current().set_ip(madsim::plugin::node(), Ipv4Addr::new(10, 0, 2, 1).into());
         let (members, cores) = world::with(|world| (world.options.members, world.options.cores));
         let members = (0..members)
@@ -170,7 +175,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a client on a machine of its own.
+    /// Starts a client task on a new machine.
     pub fn add_client<F: Future<Output = ()> + 'static>(
         &mut self,
         task: impl Fn() -> F + Send + Sync + 'static,
@@ -185,12 +190,13 @@ impl Cluster {
         self.clients.push(node);
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     pub fn members(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether a member's process runs and is not about to stop.
+    /// Returns whether a member has been started and has not since been killed, paused or sent
+    /// SIGINT.
     pub fn is_up(&self, machine: usize) -> bool {
         self.members[machine].state == State::Up
     }
@@ -199,13 +205,14 @@ impl Cluster {
         self.members[machine].node.id()
     }
 
-    /// Kills a process. The system closes its connections.
+    /// Kills a member's process. Its connections are closed, as the kernel would close them.
     pub fn kill(&mut self, machine: usize) {
         world::note(|| format!("m{machine} is killed"));
         self.kill_node(machine);
     }
 
-    /// Takes a machine's power: its peers hear nothing of it.
+    /// Cuts a machine's power. Its connections go silent without being closed, and unsynced writes
+    /// may be lost.
     pub fn lose_power(&mut self, machine: usize) {
         world::note(|| format!("m{machine} loses power"));
         let ip = self.members[machine].ip;
@@ -219,16 +226,16 @@ impl Cluster {
         self.members[machine].state = State::Down;
     }
 
-    /// Starts a member's process again.
+    /// Restarts a member's process.
     pub fn restart(&mut self, machine: usize) {
-        // The other ends of old connections find out when they send.
+        // Reset the old connections. The remote ends notice when they next send.
         let ip = self.members[machine].ip;
         network::reset(|one, other| one.ip() == ip || other.ip() == ip);
         Handle::current().restart(self.id(machine));
         self.members[machine].state = State::Up;
     }
 
-    /// Asks a process to stop.
+    /// Sends SIGINT to a member's process, which starts a graceful shutdown.
     pub fn stop(&mut self, machine: usize) {
         world::note(|| format!("m{machine} receives SIGINT"));
         Handle::current().send_ctrl_c(self.id(machine));
@@ -236,33 +243,33 @@ impl Cluster {
         self.members[machine].starts = world::with(|world| world.starts[machine]);
     }
 
-    /// Whether a process runs no more.
+    /// Returns whether a member's process has exited.
     pub fn has_ended(&self, machine: usize) -> bool {
         Handle::current().is_exit(self.id(machine))
     }
 
-    /// Whether a process that was asked to stop has done so. One that had exited by itself just before, and was started
-    /// again since, counts.
+    /// Returns whether a process that was sent SIGINT has stopped. This includes a process that
+    /// exited by itself just before the signal and has restarted since.
     pub fn has_stopped(&self, machine: usize) -> bool {
         let starts = world::with(|world| world.starts[machine]);
         self.has_ended(machine) || starts != self.members[machine].starts
     }
 
-    /// Lets a process stand still.
+    /// Pauses a member's process.
     pub fn pause(&mut self, machine: usize) {
         world::note(|| format!("m{machine} is paused"));
         Handle::current().pause(self.id(machine));
         self.members[machine].state = State::Paused;
     }
 
-    /// Lets it go on.
+    /// Resumes a paused process.
     pub fn resume(&mut self, machine: usize) {
         world::note(|| format!("m{machine} resumes"));
         Handle::current().resume(self.id(machine));
         self.members[machine].state = State::Up;
     }
 
-    /// The nodes of all machines, members first.
+    /// Returns the node IDs of all machines: members first, then clients.
     fn nodes(&self) -> Vec<NodeId> {
         let members = self.members.iter().map(|member| member.node.id());
         members
@@ -270,12 +277,13 @@ impl Cluster {
             .collect()
     }
 
-    /// How many machines there are, those of clients included.
+    /// Returns the number of machines, including those of clients.
     pub fn machines(&self) -> usize {
         self.members.len() + self.clients.len()
     }
 
-    /// Cuts each link from a machine to another for which `is_cut` says so; members come first.
+    /// Blocks each directed link for which `is_cut(from, to)` is true. Members are numbered before
+    /// clients.
     pub fn cut(&self, is_cut: impl Fn(usize, usize) -> bool) {
         let nodes = self.nodes();
         let net = NetSim::current();
@@ -288,7 +296,7 @@ impl Cluster {
         }
     }
 
-    /// Joins all links again.
+    /// Unblocks all links, which heals every partition.
     pub fn join(&self) {
         let nodes = self.nodes();
         let net = NetSim::current();
@@ -299,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// The address of a machine, members first.
+    /// Returns the IP address of a machine. Members are numbered before clients.
     fn ip_of(&self, machine: usize) -> IpAddr {
         match machine.checked_sub(self.members.len()) {
             None => member_ip(machine),
@@ -307,7 +315,8 @@ impl Cluster {
         }
     }
 
-    /// Resets or silences the connections between two machines.
+    /// Resets all connections between two machines. With `silently`, the connections stop
+    /// delivering data instead.
     pub fn break_links(&self, one: usize, other: usize, silently: bool) -> usize {
         let (one, other) = (self.ip_of(one), self.ip_of(other));
         let chosen = |from: SocketAddr, to: SocketAddr| {

@@ -1,4 +1,5 @@
-//! What goes wrong during a run: one fault after the other, most of them for a while.
+//! The fault injector of the madsim tier: starts random and scheduled faults, and undoes each when
+//! its duration ends.
 
 use std::time::Duration;
 
@@ -9,42 +10,39 @@ use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::plan::{EmptyView, Plan};
 use tokio::time::{Instant, sleep};
 
-use crate::active::{Repair, TransferGuard};
 use crate::cluster::Cluster;
-use crate::inject::{self, inflict};
+use crate::inflict::{self, inflict};
+use crate::ongoing::{ActiveFaults, Repair};
 use crate::options::{Fault, Options};
 use crate::world;
 
-/// The faults of a run.
+/// The fault injector of one run.
 pub struct Faults {
     options: Options,
-    ongoing: TransferGuard,
+    ongoing: ActiveFaults,
     plan: Plan,
 }
 
 impl Faults {
-    /// Those of a seed.
+    /// Creates the fault injector for `seed`.
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
             plan: Plan::new(options.plan.clone()),
             options,
-            ongoing: TransferGuard {
+            ongoing: ActiveFaults {
                 rng: Stream::new(seed, Purpose::Faults, 0),
                 repairs: Vec::new(),
             },
         }
     }
 
-    /// Lets things go wrong until the time of safety is over.
+    /// Injects faults until `Options::safety` has elapsed or a property is violated.
     pub async fn rage(&mut self, cluster: &mut Cluster) {
         let end = Instant::now() + self.options.safety;
         let start = Instant::now();
-        // As good as never.
-        let mean = self
-            .options
-            .fault_interval
-            .unwrap_or(4 * self.options.safety);
-        let mut next = match self.options.fault_interval {
+        // If random faults are disabled, use an interval longer than the run.
+        let mean = self.options.fault_every.unwrap_or(4 * self.options.safety);
+        let mut next = match self.options.fault_every {
             Some(mean) => start + self.sample_interval(mean),
             None => end,
         };
@@ -55,17 +53,17 @@ impl Faults {
             if Instant::now() >= next {
                 next = Instant::now() + self.sample_interval(mean);
                 if let Some(fault) = self.choose() {
-                    self.inject_next_fault(cluster, fault);
+                    self.inject_random(cluster, fault);
                 }
             }
             sleep(Duration::from_millis(10)).await;
         }
         if self.options.final_blackout {
-            self.inject_next_fault(cluster, Fault::Blackout);
+            self.inject_random(cluster, Fault::Blackout);
         }
     }
 
-    /// Begins what is due of the plan.
+    /// Starts the scheduled faults that are due.
     async fn follow_plan(&mut self, cluster: &mut Cluster, start: Instant) {
         while let Some(number) = self.plan.due(start.elapsed(), &EmptyView) {
             self.begin(number, cluster, start.elapsed()).await;
@@ -75,23 +73,24 @@ impl Faults {
     async fn begin(&mut self, number: usize, cluster: &mut Cluster, now: Duration) {
         let fault = self.plan.fault(number).clone();
         let leader = match fault.target {
-            Target::Leader | Target::Follower => inject::leader(cluster).await,
+            Target::Leader | Target::Follower => inflict::leader(cluster).await,
             _ => None,
         };
-        let rng = &mut self.active.rng;
+        let rng = &mut self.ongoing.rng;
         let target = self.plan.target(number, cluster.members(), leader, rng);
         self.plan.begin(number, now, target);
         let is_running = cluster.is_up(target) && !cluster.has_ended(target);
-        if !is_running && inject::needs_process(&fault.kind) {
+        if !is_running && inflict::needs_process(&fault.kind) {
             return;
         }
         world::note(|| format!("{} at m{target}: {:?}", fault.name, fault.kind));
         world::with(|world| *world.faults.entry(fault.kind.name()).or_default() += 1);
         let length = Duration::from_nanos(fault.until.latest_ns());
-        inflict(&fault.kind, target, length, &mut self.active, cluster);
+        inflict(&fault.kind, target, length, &mut self.ongoing, cluster);
     }
 
-    /// Ends everything that is wrong. Stopped processes may need a moment: call it until it says that all is well.
+    /// Undoes all active faults and returns whether that is complete. A process may need time to
+    /// shut down, so call this until it returns `true`.
     pub fn heal(&mut self, cluster: &mut Cluster) -> bool {
         self.power_off_crashed(cluster);
         self.repair(cluster, true);
@@ -102,12 +101,12 @@ impl Faults {
                     disk.heal();
                 }
             });
-            self.active.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_powered_off())
+            self.ongoing.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_powered_off())
         })
     }
 
     fn sample_interval(&mut self, mean: Duration) -> Duration {
-        Duration::from_nanos(self.active.rng.with_tail(mean.as_nanos() as u64))
+        Duration::from_nanos(self.ongoing.rng.with_tail(mean.as_nanos() as u64))
     }
 
     fn choose(&mut self) -> Option<Fault> {
@@ -115,23 +114,23 @@ impl Faults {
         if total == 0 {
             return None;
         }
-        let mut remaining = self.active.rng.below(total);
+        let mut remaining = self.ongoing.rng.below(total);
         for (fault, weight) in &self.options.faults {
             if remaining < *weight {
                 return Some(*fault);
             }
             remaining -= weight;
         }
-        unreachable!("the weights add up")
+        unreachable!("the sample is less than the sum of the weights")
     }
 
     fn later(&mut self, min_ms: u64, max_ms: u64, repair: Repair) {
-        let after = Duration::from_millis(self.active.rng.between(min_ms, max_ms));
-        self.active.repairs.push((Instant::now() + after, repair));
+        let after = Duration::from_millis(self.ongoing.rng.between(min_ms, max_ms));
+        self.ongoing.repairs.push((Instant::now() + after, repair));
     }
 
     fn inject_random(&mut self, cluster: &mut Cluster, fault: Fault) {
-        let machine = self.active.rng.below(cluster.members() as u64) as usize;
+        let machine = self.ongoing.rng.below(cluster.members() as u64) as usize;
         if needs_process(fault) && (!cluster.is_up(machine) || cluster.has_ended(machine)) {
             return;
         }
@@ -164,7 +163,7 @@ impl Faults {
             }
             Fault::Partition => self.partition(cluster),
             Fault::OneWay => {
-                let outward = self.active.rng.chance(500_000);
+                let outward = self.ongoing.rng.chance(500_000);
                 let members = cluster.members();
                 cluster.cut(|from, to| {
                     let hit = if outward { from } else { to };
@@ -173,29 +172,30 @@ impl Faults {
                 self.later(100, 5_000, Repair::Join);
             }
             Fault::Reset | Fault::Silence => {
-                let other = self.active.rng.below(cluster.machines() as u64) as usize;
+                let other = self.ongoing.rng.below(cluster.machines() as u64) as usize;
                 cluster.break_links(machine, other, fault == Fault::Silence);
             }
             Fault::Slow => {
-                let max = Duration::from_millis(self.active.rng.between(20, 500));
+                let max = Duration::from_millis(self.ongoing.rng.between(20, 500));
                 set_delay(Duration::ZERO, max);
                 self.later(100, 3_000, Repair::Delay);
             }
             Fault::SlowDisk => {
-                let factor = self.active.rng.between(5, 100) as u32;
+                let factor = self.ongoing.rng.between(5, 100) as u32;
                 world::with(|world| world.disk_factor[machine] = factor);
                 self.later(100, 4_000, Repair::Disk(machine));
             }
             Fault::SyncFails => world::with(|world| world.disks[machine].fail_next_sync()),
             Fault::Fuse => {
-                let operations = self.active.rng.below(60);
+                let operations = self.ongoing.rng.below(60);
                 world::with(|world| world.disks[machine].set_crash_point(operations));
             }
         }
     }
 
-    /// Switches off the machines whose fuse has blown. A process that was writing to its log has ended by itself by now, but
-    /// one whose snapshot met the cut would live on, with a disk that refuses everything.
+    /// Powers off the machines whose disk has reached its crash point. A process that hit the crash
+    /// point in a WAL write has already exited. One that hit it while writing a snapshot would keep
+    /// running on a disk that fails every operation.
     fn power_off_crashed(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.members() {
             let is_powered_off = world::with(|world| world.disks[machine].is_powered_off());
@@ -208,7 +208,7 @@ impl Faults {
 
     fn partition(&mut self, cluster: &Cluster) {
         let sides: Vec<bool> = (0..cluster.machines())
-            .map(|_| self.active.rng.chance(500_000))
+            .map(|_| self.ongoing.rng.chance(500_000))
             .collect();
         cluster.cut(|from, to| sides[from] != sides[to]);
         self.later(100, 6_000, Repair::Join);
@@ -216,10 +216,10 @@ impl Faults {
 
     fn repair(&mut self, cluster: &mut Cluster, all: bool) {
         let now = Instant::now();
-        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active.repairs)
+        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ongoing.repairs)
             .into_iter()
             .partition(|(when, _)| all || *when <= now);
-        self.active.repairs = later;
+        self.ongoing.repairs = later;
         for (when, repair) in due {
             match repair {
                 Repair::Stop(_) if all => {}
@@ -233,7 +233,7 @@ impl Faults {
                 Repair::RestartStopped(machine) if cluster.has_stopped(machine) => {
                     cluster.restart(machine);
                 }
-                Repair::RestartStopped(_) => self.active.repairs.push((when, repair)),
+                Repair::RestartStopped(_) => self.ongoing.repairs.push((when, repair)),
                 Repair::Resume(machine) => cluster.resume(machine),
                 Repair::Join => cluster.join(),
                 Repair::Delay => set_delay(self.options.delay.0, self.options.delay.1),
@@ -243,7 +243,7 @@ impl Faults {
     }
 }
 
-/// Whether a fault needs a process that runs.
+/// Returns whether `fault` can be injected only into a running process.
 fn needs_process(fault: Fault) -> bool {
     matches!(
         fault,
@@ -256,7 +256,7 @@ fn needs_process(fault: Fault) -> bool {
     )
 }
 
-/// How long messages take from now on.
+/// Sets the range of the network latency for all later messages.
 pub fn set_delay(min: Duration, max: Duration) {
     NetSim::current().update_config(|config| config.send_latency = min..max);
 }

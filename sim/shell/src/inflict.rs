@@ -1,4 +1,5 @@
-//! What a fault of a scenario's plan does to the machines. It ends as random faults do.
+//! Injects a scenario's scheduled faults into the madsim cluster. They are undone through the same
+//! repair queue as random faults.
 
 use std::time::Duration;
 
@@ -7,14 +8,14 @@ use quorate_sim_clients::cut::cut;
 use quorate_sim_clients::recorder::client_of;
 use tokio::time::Instant;
 
-use crate::active::{Repair, TransferGuard};
 use crate::cluster::{Cluster, client_url};
+use crate::ongoing::{ActiveFaults, Repair};
 use crate::world;
 
-/// How long a member may take to name the leader.
+/// The timeout of the `Status` request that finds the leader.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The leader, as far as a member says so of itself.
+/// Returns the member that reports itself as leader with the highest term, if any.
 pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
     let mut best = None;
     for machine in (0..cluster.members()).filter(|machine| cluster.is_up(*machine)) {
@@ -31,12 +32,12 @@ pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
     best.map(|(_, machine)| machine)
 }
 
-/// Begins a fault, and notes when it ends.
+/// Injects a fault and schedules its repair.
 pub(crate) fn inflict(
     kind: &Kind,
     machine: usize,
     length: Duration,
-    ongoing: &mut TransferGuard,
+    ongoing: &mut ActiveFaults,
     cluster: &mut Cluster,
 ) {
     let end = Instant::now() + length;
@@ -87,23 +88,23 @@ pub(crate) fn inflict(
         Kind::Fuse(operations) => {
             world::with(|world| world.disks[machine].set_crash_point(*operations))
         }
-        other => unreachable!("{other:?} is refused when the scenario is read"),
+        other => unreachable!("{other:?} is rejected when the scenario is loaded"),
     }
 }
 
-/// Cuts links between members; clients reach all of them.
+/// Partitions the members. Clients can still reach every member.
 fn partition(
     shape: Shape,
     way: Way,
     machine: usize,
-    ongoing: &mut TransferGuard,
+    ongoing: &mut ActiveFaults,
     cluster: &Cluster,
 ) {
     let links = cut(shape, way, machine, cluster.members(), &mut ongoing.rng);
     cluster.cut(|from, to| links.contains(&(from, to)));
 }
 
-/// Whether a fault needs a process that runs.
+/// Returns whether a fault of this kind can be injected only into a running process.
 pub(crate) fn needs_process(kind: &Kind) -> bool {
     !matches!(
         kind,

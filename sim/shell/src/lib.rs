@@ -1,12 +1,14 @@
-//! The simulator's tier for the shell: whole members, with their own async code, under madsim.
+//! The madsim tier: deterministic simulation of complete servers, including their async code.
 //!
 //! ```text
-//!   client library ─► gRPC over simulated TCP ─► io threads ─► consensus, log, checkpoints ─► SimDisk
-//!                                                   └─► peer transport over simulated TCP
+//!   client library -> gRPC over simulated TCP -> IO threads
+//!     -> consensus, WAL, checkpoints -> SimDisk
+//!     -> peer transport over simulated TCP
 //! ```
 //!
-//! What runs is the server and the client library as they ship; faked are only sockets, time, entropy and the disk.
-//! Everything here needs `--cfg madsim` (`cargo sim-shell`); without it this crate is empty.
+//! The production server and client library run unchanged; only sockets, time, entropy and the disk
+//! are simulated. The crate is empty unless it is built with `--cfg madsim`, as `cargo sim-shell`
+//! does.
 #![cfg(madsim)]
 #![forbid(unsafe_code)]
 

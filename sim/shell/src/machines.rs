@@ -1,4 +1,4 @@
-//! Which madsim node is which machine, and where members are to be reached.
+//! Maps madsim nodes to machine indexes, and machine indexes to network addresses.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr};
@@ -6,27 +6,28 @@ use std::net::{IpAddr, Ipv4Addr};
 use madsim::task::NodeId;
 
 thread_local! {
-    /// Which madsim node is which machine.
+    /// The madsim node of each member, by machine index.
     static NODES: RefCell<Vec<NodeId>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The machine whose process runs now, if it is one.
+/// Returns the index of the machine that runs the current task, or `None` if the task is not a
+/// member's.
 pub fn current_machine() -> Option<usize> {
     let node = madsim::plugin::node();
     NODES.with_borrow(|nodes| nodes.iter().position(|known| *known == node))
 }
 
-/// The next machine has this node.
+/// Registers `node` under the next machine index.
 pub(crate) fn add(node: NodeId) {
     NODES.with_borrow_mut(|nodes| nodes.push(node));
 }
 
-/// The address of a member's machine.
+/// Returns the IP address of a member.
 pub(crate) fn member_ip(machine: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, machine as u8 + 1).into()
 }
 
-/// The address of a member for its clients.
+/// Returns the client URL of a member.
 pub fn client_url(machine: usize) -> String {
     format!("http://{}:2379", member_ip(machine))
 }

@@ -1,27 +1,27 @@
-//! What goes on during a run: faults that have begun, and when each of them ends.
+//! Tracks the active faults of a run, as a queue of the actions that undo them.
 
 use quorate_sim::random::Stream;
 use tokio::time::Instant;
 
-/// After a fault that lasts comes its end.
+/// A scheduled action, which usually undoes a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Repair {
-    /// One of a rolling restart.
+    /// Stops a member, as one step of a rolling restart.
     Stop(usize),
     Restart(usize),
-    /// Once the process has ended by itself.
+    /// Restarts a member once its graceful shutdown has finished.
     RestartStopped(usize),
     Resume(usize),
-    /// All links.
+    /// Heals all network partitions.
     Join,
     Delay,
     Disk(usize),
 }
 
-/// The faults that go on.
-pub(crate) struct TransferGuard {
-    /// For what can only be drawn when it happens.
+/// The state shared by random and scheduled faults.
+pub(crate) struct ActiveFaults {
+    /// The random stream for choices that are made when a fault is injected.
     pub(crate) rng: Stream,
-    /// What ends when.
+    /// The pending actions, each with the time at which it is due.
     pub(crate) repairs: Vec<(Instant, Repair)>,
 }

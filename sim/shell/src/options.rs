@@ -1,4 +1,4 @@
-//! The options of a run: a pure function of its seed.
+//! The configuration of a madsim run, generated deterministically from its seed.
 
 use std::time::Duration;
 
@@ -7,76 +7,77 @@ use quorate_sim::load::WatchStart;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::crowd::{ClientWorkload, RequestMix};
 
-/// Everything that makes one run different from another, besides its random streams.
+/// The cluster, workload and fault settings of one run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Voters.
+    /// The number of voting members.
     pub members: usize,
-    /// Processors of a member, each with an IO thread.
+    /// The number of CPUs per member. Each CPU has an IO thread.
     pub cores: usize,
-    /// `--heartbeat-interval`.
+    /// The heartbeat interval (`--heartbeat-interval`).
     pub heartbeat: Duration,
-    /// The election timeout in heartbeats.
+    /// The election timeout, in heartbeat intervals.
     pub election_ticks: u32,
-    /// The members' thresholds.
+    /// The members' size thresholds for WAL segments, checkpoints and the Raft log cache.
     pub tuning: Tuning,
-    /// The clients.
+    /// The client workload.
     pub crowd: ClientWorkload,
-    /// How long a call may take.
+    /// The timeout of a client request.
     pub call_timeout: Duration,
-    /// How long load and faults go on.
+    /// The duration of the phase with workload and faults, before the cluster is healed.
     pub safety: Duration,
-    /// The delay of a message, at least and at most.
+    /// The minimum and maximum network latency.
     pub delay: (Duration, Duration),
-    /// The mean time that a sync takes.
+    /// The mean fsync latency.
     pub sync: Duration,
-    /// Whether reads and writes of sockets move less than they could.
+    /// Whether sockets perform short reads and writes.
     pub pieces: bool,
-    /// How many of the sectors that a power loss takes are half written, in a million.
+    /// The probability that a sector lost in a power loss is torn (partly written), in parts per
+    /// million.
     pub torn_ppm: u32,
-    /// The mean time between two faults; none is no faults.
-    pub fault_interval: Option<Duration>,
-    /// The kinds of faults that happen, each with a weight.
+    /// The mean time between random faults. `None` disables random faults.
+    pub fault_every: Option<Duration>,
+    /// The enabled kinds of random fault, each with its relative weight.
     pub faults: Vec<(Fault, u64)>,
-    /// What goes wrong besides, as a scenario has it.
+    /// The faults that a scenario schedules.
     pub plan: Vec<quorate_sim::plan::Fault>,
-    /// Whether all lose power at the end of load and faults.
+    /// Whether all members lose power at the end of the workload.
     pub final_blackout: bool,
 }
 
-/// What goes wrong.
+/// A kind of random fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A process is killed and started again.
+    /// A process is killed and later restarted.
     Kill,
-    /// A machine loses power, in silence, and comes back.
+    /// A machine loses power without closing its connections, and later restarts.
     PowerLoss,
-    /// All machines lose power at once.
+    /// All members lose power at once.
     Blackout,
-    /// A process is asked to stop and started again.
+    /// A process shuts down gracefully and is then restarted.
     Stop,
-    /// A process stands still.
+    /// A process is paused and later resumed.
     Pause,
-    /// Machines and clients fall into two groups that do not hear each other.
+    /// Members and clients are partitioned into two random groups.
     Partition,
-    /// One machine hears no other, or no other hears it.
+    /// A one-way partition blocks all peer traffic either to or from one member.
     OneWay,
-    /// Connections are reset.
+    /// The connections between two machines are reset.
     Reset,
-    /// Connections go silent without an end.
+    /// The connections between two machines stop delivering data, without being closed.
     Silence,
-    /// Messages take long.
+    /// Network latency rises on all links.
     Slow,
-    /// A disk takes long.
+    /// A member's disk latency rises.
     SlowDisk,
-    /// A sync fails: the process ends, and is started again.
+    /// An fsync fails, so the process exits and is restarted.
     SyncFails,
-    /// The power goes in the middle of a disk operation.
+    /// A machine loses power during a disk operation (a crash point).
     Fuse,
 }
 
-/// Every kind, with its name in reports.
-pub const FAULTS_KEY: &[(Fault, &str)] = &[
+/// Every kind of random fault, with its name in reports.
+pub const FAULTS: &[(Fault, &str)] = &[
     (Fault::Kill, "kill"),
     (Fault::PowerLoss, "power-loss"),
     (Fault::Blackout, "blackout"),
@@ -93,20 +94,20 @@ pub const FAULTS_KEY: &[(Fault, &str)] = &[
 ];
 
 impl Fault {
-    /// Its name in reports.
+    /// Returns the name that reports use for this fault.
     pub fn name(self) -> &'static str {
-        let known = FAULTS_KEY.iter().find(|(fault, _)| *fault == self);
+        let known = FAULTS.iter().find(|(fault, _)| *fault == self);
         known.map_or("?", |(_, name)| name)
     }
 }
 
 impl Options {
-    /// The election timeout.
+    /// Returns the election timeout.
     pub fn election(&self) -> Duration {
         self.heartbeat * self.election_ticks
     }
 
-    /// Those of a seed.
+    /// Generates the options for `seed`.
     pub fn draw(seed: u64) -> Self {
         let mut draw = Stream::new(seed, Purpose::Options, 0);
         let millis = Duration::from_millis;
@@ -116,7 +117,7 @@ impl Options {
         let delay_max = delay_min + draw.between(1, heartbeat.as_millis() as u64 / 5);
         let clients = draw.between(1, 5);
         let think = millis(*draw.pick(&[5, 30, 150]));
-        let faults = FAULTS_KEY
+        let faults = FAULTS
             .iter()
             .map(|(fault, _)| (*fault, draw.between(0, 4)))
             .filter(|(_, weight)| *weight > 1)
@@ -140,14 +141,15 @@ impl Options {
                 value_bytes_max: *draw.pick(&[16, 256, 4096, 40_000]),
                 lease_ttl_max: draw.between(1, 5),
             },
-            // Some wait for longer than a member does, and hear its own "timed out".
+            // Some clients have a longer timeout than the server, so they receive the server's own
+            // "timed out" error.
             call_timeout: millis(draw.between(500, 12_000)),
             safety: Duration::from_secs(draw.between(5, 20)),
             delay: (millis(delay_min), millis(delay_max)),
             sync: Duration::from_micros(*draw.pick(&[0, 200, 2_000, 10_000])),
             pieces: draw.chance(400_000),
             torn_ppm: if draw.chance(300_000) { 500_000 } else { 0 },
-            fault_interval: (!draw.chance(100_000)).then(|| millis(draw.between(300, 4_000))),
+            fault_every: (!draw.chance(100_000)).then(|| millis(draw.between(300, 4_000))),
             faults,
             plan: Vec::new(),
             final_blackout: false,

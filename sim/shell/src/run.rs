@@ -1,7 +1,9 @@
-//! One run: a cluster lives through a time of load and faults, is healed, and then judged.
+//! Runs one seed on madsim: applies a workload under faults, heals the cluster, and checks the
+//! results.
 //!
 //! ```text
-//!   begin ─► load and faults ─► heal ─► every member serves, all agree ─► the load's history against the log
+//!   start ─► workload and faults ─► heal ─► wait until all members serve and agree
+//!         ─► check the client history against the committed Raft log
 //! ```
 
 use std::collections::BTreeMap;
@@ -25,41 +27,42 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, client_url};
 use crate::faults::{Faults, set_delay};
 use crate::options::Options;
-use crate::world::{self, StatusPoller, World};
+use crate::world::{self, Eyes, World};
 
-/// Simulated time that a healed cluster may take until everything is as it should be.
+/// The simulated time within which a healed cluster must converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks at what settles.
+/// The polling interval while waiting for the cluster to converge.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// No run takes longer, in simulated time.
+/// The limit on the simulated time of a whole run.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What became of a run.
+/// The result of one run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What does not hold.
+    /// The first property violation, or `None` if the run passed.
     pub violation: Option<Violation>,
-    /// The hash of the trace.
+    /// The trace hash, which is identical for identical runs.
     pub hash: TraceHash,
-    /// Events of the trace.
+    /// The number of trace events.
     pub events: u64,
-    /// Simulated time.
+    /// The simulated duration of the run.
     pub simulated: Duration,
-    /// Calls of clients, and those that were answered.
+    /// The number of client requests, and the number of those that got a response.
     pub calls: (usize, usize),
-    /// Responses of watches.
+    /// The number of watch responses that clients received.
     pub watched: usize,
-    /// Facts of the checkers of quorate-sim.
+    /// The number of checks per property, for the checkers shared with `quorate-sim`.
     pub facts: Facts,
-    /// Facts of this tier's own checkers.
+    /// The number of checks made by the checkers that `quorate-sim` does not have.
     pub own: CheckCounts,
-    /// Faults by name.
+    /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
 }
 
-/// Runs a seed on this thread, which must be fresh: it keeps what statics hold.
+/// Runs `seed` on the current thread. The thread must be new, because thread-local state from an
+/// earlier run would affect the result.
 pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
     let mut config = madsim::Config::default();
     config.net.send_latency = options.delay.0..options.delay.1;
@@ -67,13 +70,13 @@ pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
     runtime.set_time_limit(RUN_TIMEOUT);
     runtime.block_on(async move {
         World::begin(seed, options.clone(), verbose);
-        network::observe(Box::new(StatusPoller));
-        quorate_server::simulated::direct(Box::new(StatusPoller));
+        network::observe(Box::new(Eyes));
+        quorate_server::simulated::direct(Box::new(Eyes));
         world::note(|| format!("{options:?}"));
         let mut ending = RunChecks::default();
         let result = run_phases(seed, &options, &mut ending).await;
         if let Err(violation) = result {
-            world::failure(violation);
+            world::violated(violation);
         }
         report(ending)
     })
@@ -87,7 +90,7 @@ struct RunChecks {
 
 async fn run_phases(seed: u64, options: &Options, ending: &mut RunChecks) -> Result<(), Violation> {
     let mut cluster = Cluster::start();
-    let witness = world::with(|world| Arc::clone(&world.recorder));
+    let witness = world::with(|world| Arc::clone(&world.witness));
     let crowd = Arc::new(options.crowd.clone());
     for (client, mix) in (1..).zip(crowd.callers.iter().copied()) {
         let shared = (Arc::clone(&witness), Arc::clone(&crowd));
@@ -104,7 +107,8 @@ async fn run_phases(seed: u64, options: &Options, ending: &mut RunChecks) -> Res
         });
     }
     for (client, start) in (40..).zip(crowd.watchers.iter().copied()) {
-        // What is drawn there begins with the first revision here.
+        // Where the core simulator picks a random start revision, this tier starts at the first
+        // revision.
         let start = start.or(Some(WatchStart::Beginning));
         let witness = Arc::clone(&witness);
         cluster.add_client(move || watchers::watch(Arc::clone(&witness), start, client));
@@ -149,7 +153,7 @@ async fn run_phases(seed: u64, options: &Options, ending: &mut RunChecks) -> Res
 
 fn report(ending: RunChecks) -> Report {
     world::with(|world| {
-        let history = world.recorder.history();
+        let history = world.witness.history();
         let calls = &history.calls;
         let answered = calls
             .iter()

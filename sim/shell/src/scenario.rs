@@ -1,9 +1,14 @@
-//! Scenario files in this tier: what of them it can do, and why it leaves out the rest.
+//! Translates a scenario into options for the madsim tier, or explains why the tier must skip it.
 //!
-//! The files, their reading and what a seed makes of them are `quorate_sim::scenario`'s. Here that is translated: clients
-//! are those of this tier (the client library chooses the member, so a load's `target` says nothing; locks and the like are
-//! not built here), TCP neither loses nor reorders, cut links hold back what is on them, all clocks are one, and of the
-//! members' state nobody knows more than who leads. What cannot be translated is a reason to skip the file.
+//! `quorate_sim::scenario` parses the file and resolves it for a seed. This tier differs from the
+//! core simulator as follows:
+//!
+//! - The client library chooses the member, so a workload's `target` is ignored.
+//! - There are no lock or election workloads.
+//! - TCP neither loses nor reorders messages, and a partition delays messages instead of dropping
+//!   them.
+//! - All members share one clock.
+//! - The only observable member state is which member is leader.
 
 use std::time::Duration;
 
@@ -17,10 +22,10 @@ use quorate_sim_clients::crowd::ClientWorkload;
 
 use crate::options::Options;
 
-/// Clients of one kind, at most.
+/// The maximum number of clients that read and write.
 const CLIENTS_MAX: usize = 19;
 
-/// The options of a seed, or why this tier does not run it.
+/// Returns the options for one seed of `scenario`, or the reason why this tier cannot run it.
 pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     if let Some(reason) = &scenario.skipped_in_shell {
         return Err(reason.clone());
@@ -47,7 +52,7 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     options.delay = (delay / 2, delay * 2);
     options.sync = Duration::from_nanos(requested.disk.sync_ns);
     options.torn_ppm = requested.disk.torn_ppm;
-    options.fault_interval = None;
+    options.fault_every = None;
     options.plan = requested.plan;
     options.final_blackout = requested.final_power_loss;
     requested.load.groups.iter().try_for_each(check_group)?;
@@ -111,7 +116,7 @@ fn check_options(requested: &CoreOptions) -> Result<(), String> {
 
 fn check_fault(fault: &Fault) -> Result<(), String> {
     let name = &fault.name;
-    let is_already_bootstrapped = match &fault.kind {
+    let is_supported = match &fault.kind {
         Kind::Crash
         | Kind::PowerLoss
         | Kind::PowerLossAll
@@ -124,7 +129,7 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
         Kind::Partition(shape, _) => !matches!(shape, Shape::Bridge | Shape::Shatter),
         _ => false,
     };
-    if !is_already_bootstrapped {
+    if !is_supported {
         return Err(format!(
             "the shell tier does not support fault {name}: {:?}",
             fault.kind

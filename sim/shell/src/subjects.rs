@@ -1,4 +1,4 @@
-//! What the command runs: seeds of scenarios, or of nothing but themselves.
+//! Expands the command line's scenarios and seed range into a list of runs.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,20 @@ use quorate_sim::scenario;
 
 use crate::scenario::options;
 
-/// The runs of a command.
+/// The runs that a command executes, and the scenarios that it skips.
 pub(crate) struct RunList {
-    /// Each with its seed and its scenario's file.
+    /// The seed of each run, and its scenario file if it has one.
     pub(crate) runs: Vec<(u64, Option<String>)>,
-    /// Scenarios of which at least one seed is not run, with how many and the reason of the first.
+    /// The scenarios with skipped seeds: the name, the number of skipped seeds, and the reason for
+    /// the first.
     skipped: Vec<(String, u64, String)>,
-    /// Faults that the scenarios ask for where they are run.
+    /// The kinds of fault that must be injected, according to the scenarios with no skipped seed.
     faults: Vec<&'static str>,
 }
 
 impl RunList {
-    /// All seeds of the scenarios of these paths, as far as this tier can run them.
+    /// Lists every seed of the scenarios at `paths` that this tier can run. Without paths, lists
+    /// random runs.
     pub(crate) fn find(paths: &[String], seeds: (u64, u64)) -> Result<Self, String> {
         let mut subjects = Self {
             runs: Vec::new(),
@@ -51,14 +53,14 @@ impl RunList {
         Ok(subjects)
     }
 
-    /// Says what was not run, and why.
+    /// Prints each scenario that has skipped seeds, with the reason.
     pub(crate) fn print_skipped(&self) {
         for (name, seeds, reason) in &self.skipped {
             println!("{name}: {seeds} seeds skipped: {reason}");
         }
     }
 
-    /// Faults that were asked for and never injected.
+    /// Returns the kinds of fault that the scenarios expect but that no run injected.
     pub(crate) fn never_injected(&self, injected: &BTreeMap<String, u64>) -> Vec<&'static str> {
         let mut absent: Vec<_> = self.faults.clone();
         absent.retain(|kind| injected.get(*kind).copied().unwrap_or_default() == 0);

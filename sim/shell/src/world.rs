@@ -1,6 +1,8 @@
-//! What a run is, as far as its tasks share it: one thread carries it all, so it lies in the thread.
+//! The state shared by all tasks of a madsim run. A run uses a single thread, so the state is
+//! thread-local.
 //!
-//! Owns the trace, the disks, the logs that members have written, the history that clients saw and the first violation.
+//! The state includes the trace, the disks, the members' Raft logs, the client history and the
+//! first violation.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,7 +24,7 @@ use quorate_sim_clients::recorder::HistoryRecorder;
 use crate::machines;
 use crate::options::Options;
 
-/// Bits that tell the events of the trace apart.
+/// Tags that distinguish the kinds of event in the trace hash.
 const OPENED: u64 = 1;
 const SENT: u64 = 2;
 const RECEIVED: u64 = 3;
@@ -34,27 +36,30 @@ thread_local! {
     static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
 }
 
-/// Everything that the tasks of a run share.
+/// The state shared by all tasks of a run.
 pub struct World {
     /// The options of the run.
     pub options: Options,
     /// The seed of the run.
     pub seed: u64,
-    /// The trace so far.
+    /// The event trace of the run.
     pub trace: Trace,
-    /// What clients share, and what they did and saw.
+    /// The state shared by the clients, including the recorded history of their requests and
+    /// responses.
     pub witness: Arc<HistoryRecorder>,
-    /// The disk of each machine.
+    /// The disk of each member, by machine index.
     pub disks: Vec<SimDisk>,
-    /// What each member has appended.
+    /// The Raft entries that each member has appended.
     pub logs: BTreeMap<MemberId, MemberLog>,
-    /// When each entry was first appended by any member, by term and index.
+    /// The simulated time in nanoseconds at which any member first appended each entry, by term and
+    /// index.
     pub first_written: BTreeMap<(u64, u64), u64>,
-    /// How much longer than usual the disk of each machine takes.
+    /// The latency multiplier of each member's disk. The value is 1 unless a slow-disk fault is
+    /// active.
     pub disk_factor: Vec<u32>,
-    /// How often each machine's process was started.
+    /// The number of times that each member's process has started.
     pub starts: Vec<u64>,
-    /// Faults so far, by name.
+    /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
     violation: Option<Violation>,
     start: Instant,
@@ -63,7 +68,8 @@ pub struct World {
 }
 
 impl World {
-    /// The world of a seed. Simulated time begins now.
+    /// Creates the world for `seed` on the current thread. Simulated time is measured from this
+    /// call.
     pub fn begin(seed: u64, options: Options, verbose: bool) {
         let faults = DiskFaults {
             torn_ppm: options.torn_ppm,
@@ -95,23 +101,29 @@ impl World {
         WORLD.set(Some(world));
     }
 
-    /// Simulated nanoseconds since the beginning.
+    /// Returns the simulated nanoseconds since the run started.
     pub fn now_ns(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// The first violation, if there is one.
+    /// Returns the first property violation, if any.
     pub fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 }
 
-/// Works with the world of this thread.
+/// Calls `work` with the current thread's world.
 pub fn with<R>(work: impl FnOnce(&mut World) -> R) -> R {
-    WORLD.with_borrow_mut(|world| work(world.as_mut().expect("a run has begun")))
+    WORLD.with_borrow_mut(|world| {
+        work(
+            world
+                .as_mut()
+                .expect("`World::begin` was called on this thread"),
+        )
+    })
 }
 
-/// Notes something that people want to read in the trace.
+/// Adds a human-readable line to the trace.
 pub fn note(line: impl FnOnce() -> String) {
     with(|world| {
         let line = line();
@@ -120,21 +132,23 @@ pub fn note(line: impl FnOnce() -> String) {
     });
 }
 
-/// Notes a violation; the first one counts.
+/// Records a property violation and stops the workload. Only the first violation is reported.
 pub fn violated(violation: Violation) {
     note(|| format!("VIOLATED {violation}"));
     with(|world| {
-        world.recorder.end();
+        world.witness.end();
         world.violation.get_or_insert(violation);
     });
 }
 
-/// Sees the network and the members' logs for the world.
-pub struct StatusPoller;
+/// Hooks into the simulated network and the servers. They record network events and WAL writes in
+/// the [`World`], and choose disk latencies and the sizes of short reads and writes.
+pub struct Eyes;
 
-impl Events for StatusPoller {
+impl Events for Eyes {
     fn on(&mut self, event: Observed<'_>) {
-        // A stream of a dead task may be dropped when the world is gone, or while it is looked at.
+        // A killed task's TCP stream may be dropped while the world is borrowed, or after the world
+        // is gone.
         WORLD.with(|world| {
             let Ok(mut world) = world.try_borrow_mut() else {
                 return;
@@ -156,7 +170,7 @@ impl Events for StatusPoller {
     }
 }
 
-impl Director for StatusPoller {
+impl Director for Eyes {
     fn work_time(&mut self, thread: &str) -> Duration {
         with(|world| {
             let machine = machines::current_machine();

@@ -1,80 +1,84 @@
-//! Which faults a failure needs: the same run without each of them, sooner, later, and in another order.
+//! Fault ablation: finds the faults that a failure needs by rerunning it with each fault removed,
+//! moved earlier, moved later, or swapped with the next fault.
 //!
-//! One run proves little, since taking a fault out moves everything after it. So each question is put to many seeds, and
-//! the answer is the share that fails. What is not needed is left out of all questions that follow: where one of two faults
-//! would do, the failure needs one.
+//! A single rerun proves little, because removing a fault changes everything after it. Each
+//! experiment therefore runs many seeds and measures the fraction that fail. A fault that proves
+//! unnecessary stays removed in later experiments, so if either of two faults suffices, one of them
+//! is still reported as needed.
 
 use super::fails_same_way;
 use crate::options::{Case, Options};
 use crate::plan::{Fault, Trigger};
 use crate::shrink::{Failing, normalize, parallel_map, run_case, without_faults};
 
-/// Seeds that each question is put to.
+/// The default number of seeds per experiment.
 const SEEDS: u64 = 32;
-/// The same, where few of them fail in any case.
+/// The maximum number of seeds per experiment, used when the failure is rare.
 const SEEDS_MAX: u64 = 256;
-/// Events that may be spent on whether the faults are needed.
+/// The budget of simulated events for the experiments that remove a fault.
 const EVENTS_MAX: u64 = 12_000_000;
-/// Likewise, on when they must come.
+/// The budget of simulated events for the experiments that move or swap a fault.
 const TIMING_EVENTS_MAX: u64 = 4_000_000;
-/// A run that has had so many times the events of the one that fails, and has not failed, holds.
+/// A rerun counts as passing once it has run this many times as many events as the failing run.
 const RUN_LENGTH_FACTOR: u64 = 2;
-/// Fewer failures than so many that are missing may be an accident.
+/// A drop in the failure rate is significant only if the baseline predicts at least this many
+/// failures.
 const EXPECTED_FAILURES_MIN: u64 = 3;
 
-/// How many of some runs failed.
+/// The failure rate of a set of reruns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Those that failed in the same way.
+    /// The number of runs that failed in the same way as the original run.
     pub failed: u64,
-    /// All.
+    /// The total number of runs.
     pub of: u64,
 }
 
-/// What a failure has to do with a fault.
+/// Whether a failure depends on a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Without it next to nothing fails.
+    /// The failure almost never occurs without the fault.
     Needed,
-    /// It is needed, and must come before the next fault that is.
+    /// The fault is needed, and must occur before the next needed fault.
     InThisOrder,
-    /// It fails as well without it.
+    /// The failure also occurs without the fault.
     NotNeeded,
 }
 
-/// A fault, and what was found out about it.
+/// The ablation results for one scheduled fault.
 #[derive(Clone, Debug)]
 pub struct Necessity {
-    /// What it does.
+    /// A description of the fault, such as "crash of m2 at 0.900 s".
     pub fault: String,
-    /// Its kind.
+    /// The name of the fault's kind.
     pub kind: &'static str,
-    /// What the failure has to do with it.
+    /// Whether the failure depends on the fault.
     pub need: Need,
-    /// With everything as it is.
+    /// The baseline failure rate, with the fault unchanged.
     pub with: Share,
-    /// Without it.
+    /// The failure rate with the fault removed.
     pub without: Share,
-    /// When it comes in half of the time.
+    /// The failure rate with the fault's start time halved.
     pub sooner: Share,
-    /// When it comes after half as much time again.
+    /// The failure rate with the fault's start time multiplied by 1.5.
     pub later: Share,
-    /// When it changes places with the next fault, if there is one.
+    /// The failure rate with the fault and the next fault swapped, or `None` for the last fault.
     pub swapped: Option<Share>,
 }
 
 impl Share {
-    /// In a hundred.
+    /// Returns the failure rate as a percentage.
     pub fn percent(self) -> u64 {
         self.failed * 100 / self.of.max(1)
     }
 
-    /// Whether it is so much less than another share that this is no accident.
+    /// Returns whether this failure rate is less than a quarter of `baseline`.
     fn is_far_below(self, baseline: Self) -> bool {
         self.failed * baseline.of * 4 < baseline.failed * self.of
     }
 
-    /// Whether it would have failed several times if it were as usual.
+    /// Returns whether this sample is large enough to expect several failures at the `baseline`
+    /// rate.
     fn has_enough_runs(self, baseline: Self) -> bool {
         baseline.failed * self.of >= EXPECTED_FAILURES_MIN * baseline.of
     }
@@ -86,7 +90,7 @@ impl std::fmt::Display for Share {
     }
 }
 
-/// Asks for each fault of a case.
+/// Runs the ablation experiments for each scheduled fault of a failing case.
 pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     let options = &failing.case.options;
     let plan = &options.plan;
@@ -96,7 +100,7 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     let events_max = failing.events * RUN_LENGTH_FACTOR + 1_000;
     let share = |options: &Options, seeds: u64| {
         let failed = parallel_map(jobs, seeds, |seed| {
-            // The run's own seed is one of them.
+            // Always include the seed of the failing run.
             let seed = if seed == 0 {
                 failing.case.seed
             } else {
@@ -122,7 +126,7 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
         let runs = events / events_max;
         (runs / (experiments * faults)).clamp(4, SEEDS_MAX)
     };
-    // With it and without it.
+    // Two experiments per fault: with it and without it.
     let removal_seeds_max = seeds_max(EVENTS_MAX, 2);
     let mut seeds = SEEDS.min(removal_seeds_max);
     let mut with = share(options, seeds);
@@ -130,9 +134,9 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
         seeds = removal_seeds_max;
         with = share(options, seeds);
     }
-    // Sooner, later, and after the next one.
+    // Three more experiments per fault: earlier, later, and swapped with the next fault.
     let timing_seeds = seeds.min(seeds_max(TIMING_EVENTS_MAX, 3));
-    // Places of the faults that are not needed.
+    // Indexes into `plan` of the faults that proved unnecessary.
     let mut unneeded: Vec<usize> = Vec::new();
     let mut needs = Vec::new();
     for (index, fault) in plan.iter().enumerate() {
@@ -183,7 +187,7 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     needs
 }
 
-/// The fault that begins next, of those that are left.
+/// Returns the index of the fault that starts next after `plan[index]`, skipping `unneeded` faults.
 fn next_fault(plan: &[Fault], index: usize, unneeded: &[usize]) -> Option<usize> {
     let time = |index: usize| (plan[index].from.latest_ns(), index);
     let later = (0..plan.len()).filter(|other| time(*other) > time(index));

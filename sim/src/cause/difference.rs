@@ -1,50 +1,52 @@
-//! Two runs side by side: the first state that differs, on which member, and what led there.
+//! Diffs a failing run against a passing run to find the first event and the first member state
+//! that differ.
 
 use super::{Nearest, branch, event_budget};
 use crate::decisions::Edits;
 use crate::record::{Event, EventIndex, EventKind, EventLocation, Position, Record, record};
 use crate::shrink::Failing;
 
-/// Lines of each run that are shown.
+/// The number of trace lines shown before and after the point where the runs diverge.
 const CONTEXT_LINES: u64 = 6;
 
-/// How a run that fails differs from one that passes.
+/// The first difference between a failing run and a passing run.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// The first event that differs, by its number in both traces.
+    /// The number of the first event that differs. Both traces use the same numbering.
     pub event: u64,
-    /// The first state of a member that differs.
+    /// The first member state that differs between the runs.
     pub state: Option<State>,
-    /// The run that fails.
+    /// The recording of the failing run.
     pub fails: Record,
-    /// The one that passes.
+    /// The recording of the passing run.
     pub passes: Record,
 }
 
-/// What a member came to in both runs.
+/// A Raft state that a member reaches in the failing run, and its counterpart in the passing run.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// The member.
+    /// The member's name.
     pub member: String,
-    /// When, in the run that fails.
+    /// The event at which the member reaches the state in the failing run.
     pub moment: EventIndex,
-    /// What it was there.
+    /// A description of the member's state in the failing run.
     pub fails: String,
-    /// When it came to something else, and to what, if the other run came so far.
+    /// The event and description of the corresponding state in the passing run, or `None` if that
+    /// run ends before the member changes state again.
     pub passes: Option<(EventIndex, String)>,
 }
 
-/// Runs both and compares them.
+/// Replays the failing run and the closest passing run, and finds their first difference.
 pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
     let (_, fails) = record(|| branch(&failing.case, &Edits::new(), None, u64::MAX));
     let (_, passes) = record(|| branch(&nearest.case, &nearest.edits, None, event_budget(failing)));
-    // What both begin with is equal in every word and at the same time.
+    // In the common prefix of the runs, both the text and the time of each event match.
     let is_same = |number: u64| {
         let one = line(&fails, number);
         one.is_some() && one == line(&passes, number)
     };
     let event = (1..).find(|number| !is_same(*number))?;
-    // What chance decided may show much later.
+    // An altered random choice may affect the trace only much later, so report the choice itself.
     let event = nearest.after.map_or(event, |after| event.min(after + 1));
     Some(Difference {
         event,
@@ -54,10 +56,11 @@ pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
     })
 }
 
-/// An event as the readable trace has it.
+/// Formats an event as a line of the human-readable trace.
 pub(super) fn line(record: &Record, number: u64) -> Option<String> {
     let line = record.line(number)?;
-    // Not each line has an event of its own. Its time must not depend on what comes after it.
+    // Some trace lines have no recorded event. Use the time of the preceding event, so that the
+    // line does not depend on what happens later.
     let until = record
         .events
         .partition_point(|event| event.number <= number);
@@ -67,7 +70,8 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
 }
 
 impl Difference {
-    /// Where to look in both runs: at the first states that differ, or else where they part.
+    /// Returns the event to inspect in the failing run and in the passing run: the first member
+    /// states that differ, or else the point where the traces diverge.
     pub fn moments(&self) -> (EventIndex, EventIndex) {
         let positions_from = self
             .state
@@ -81,7 +85,8 @@ impl Difference {
         })
     }
 
-    /// The last events that both have, what follows in the run that fails, and what in the other one.
+    /// Returns three lists of trace lines: the last events that both runs share, the next events of
+    /// the failing run, and the next events of the passing run.
     pub fn side_by_side(&self) -> [Vec<String>; 3] {
         let before = self.event.saturating_sub(CONTEXT_LINES).max(1)..self.event;
         let after = self.event..self.event + CONTEXT_LINES;
@@ -99,7 +104,7 @@ impl Difference {
         ]
     }
 
-    /// The first difference in a sentence, and the first state of a member that differs.
+    /// Describes the first differing event and the first differing member state in prose.
     pub fn sentence(&self) -> String {
         let describe_event = |record: &Record| match record.line(self.event) {
             Some(line) => shorten(line),
@@ -107,7 +112,7 @@ impl Difference {
         };
         let (fails, passes) = (describe_event(&self.fails), describe_event(&self.passes));
         let event = match fails == passes {
-            // What was decided there shows later.
+            // A random choice differs at this event, but its effect appears later in the trace.
             true => format!(
                 "the runs diverge at event {} (`{fails}`), but the trace shows it only later",
                 self.event
@@ -135,13 +140,13 @@ impl Difference {
     }
 }
 
-/// A line of the trace without the room between its columns, and not longer than one of text.
+/// Collapses the whitespace in a trace line and truncates it to 100 characters.
 fn shorten(line: &str) -> String {
     let words: Vec<_> = line.split_whitespace().collect();
     words.join(" ").chars().take(100).collect()
 }
 
-/// The states that a member goes through from an event on.
+/// Returns the Raft states that `member` goes through, starting at event number `from`.
 fn positions_from(
     record: &Record,
     member: EventLocation,

@@ -1,20 +1,21 @@
-//! Which failures have the same cause: those whose runs went wrong in the same way.
+//! Groups failures by root cause, by comparing the first damage in each run.
 //!
-//! One bug breaks several properties, depending on who meets its damage first, and with all kinds of faults. What it does at
-//! its [`Origin`] varies far less, and is known after a few runs, without making any of them small.
+//! One bug can violate several properties, depending on which checker notices the damage first, and
+//! under many kinds of faults. The bug's [`Origin`] varies far less, and takes only a few reruns to
+//! find, with no shrinking.
 
 use super::Origin;
 
 /// Failures with the same cause.
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// Where the first of them went wrong.
+    /// The origin of the first failure in `failures`.
     pub origin: Origin,
-    /// The failures, by whatever numbers the caller gives them; first the one that went wrong soonest.
+    /// The caller's IDs of the failures, sorted by the event number of their origin.
     pub failures: Vec<usize>,
 }
 
-/// The groups of these failures, the largest first.
+/// Groups failures that have the same origin. Returns the largest group first.
 pub fn group(origins: impl IntoIterator<Item = (usize, Origin)>) -> Vec<Group> {
     let mut origins: Vec<_> = origins.into_iter().collect();
     origins.sort_by_key(|(number, origin)| (origin.event, *number));

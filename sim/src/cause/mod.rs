@@ -1,15 +1,17 @@
-//! Why a run fails: what it needs for that, when it was decided, and how the nearest run that passes differs.
+//! Root-cause analysis by counterfactual replay: finds the faults that a failure needs, the event
+//! at which it became likely, and the difference from the closest passing run.
 //!
-//! All of it comes from more runs: of the same case with other seeds, without one of its faults, and with chance deciding
-//! otherwise from some event on. They are cheap for a case that a shrinker has made small, which is what this is for.
+//! Every result comes from rerunning the case: with other seeds, without one of its faults, or with
+//! new random choices after some event. The analysis is meant for cases that the shrinker has
+//! minimized, where reruns are cheap.
 //!
-//! | File | Tells |
+//! | File | Provides |
 //! |---|---|
-//! | `origin.rs` | the step at which the run went wrong, and what was wrong then |
-//! | `needs.rs` | which faults are needed, which are not, which only in this order |
-//! | `nearest.rs` | how likely the failure was at each moment, and the nearest run that passes |
-//! | `difference.rs` | the first state in which that one differs, on which member, and what led there |
-//! | `groups.rs` | which failures have the same cause |
+//! | `origin.rs` | the step that first made the state invalid, and the damage |
+//! | `ablation.rs` | the faults that the failure needs, and whether their order matters |
+//! | `nearest.rs` | the failure probability over time, and the closest passing run |
+//! | `difference.rs` | the first event and member state in which the two runs differ |
+//! | `groups.rs` | grouping of failures by root cause |
 //! | `headline.rs` | the five lines that start a failure report |
 //! | `text.rs` | the details that follow them |
 //! | `labels.rs` | plain names for faults |
@@ -40,30 +42,31 @@ pub use labels::describe;
 pub use nearest::{Likelihood, Nearest};
 pub use origin::Origin;
 
-/// Everything that is known about a failure.
+/// The result of the root-cause analysis of one failure.
 #[derive(Clone, Debug)]
 pub struct Cause {
-    /// Where it went wrong.
+    /// The event at which the run first went wrong.
     pub origin: Origin,
-    /// Its faults, in the order of the plan.
+    /// The ablation result for each scheduled fault, in the order of the fault plan.
     pub faults: Vec<Necessity>,
-    /// How likely the failure was, from the beginning to the end.
+    /// The failure probability at evenly spaced events of the run.
     pub curve: Vec<Likelihood>,
-    /// The nearest run that passes, if there is one.
+    /// The closest passing run, if one was found.
     pub nearest: Option<Nearest>,
-    /// How it differs.
+    /// The first difference between the failing run and the closest passing run.
     pub difference: Option<Difference>,
 }
 
 impl Cause {
-    /// Finds out, with so many threads.
+    /// Analyzes a failure, using `jobs` threads for the reruns.
     pub fn find(failing: &Failing, jobs: usize) -> Self {
         Self::with_faults(failing, needs(failing, jobs), jobs)
     }
 
-    /// The same, where it is known which faults are needed.
+    /// Like [`Self::find`], but reuses the fault ablation results in `faults`.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
-        let origin = Origin::find(&failing.case).expect("a case that failed fails again");
+        let origin =
+            Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
         let curve = nearest::curve(failing, jobs);
         let nearest = nearest::by_single_choice(failing, origin.event)
             .or_else(|| nearest::by_last_passing_branch(failing, &curve, jobs))
@@ -78,13 +81,14 @@ impl Cause {
         }
     }
 
-    /// The kinds of faults that the failure needs, in the order in which they come.
+    /// Returns the kinds of the faults that the failure needs, in the order of the fault plan.
     pub fn needed(&self) -> Vec<&'static str> {
         let needed = self.faults.iter().filter(|it| it.need != Need::NotNeeded);
         needed.map(|it| it.kind).collect()
     }
 
-    /// The moment that decided: from there on the failure is most of all more likely than before.
+    /// Returns the two adjacent points of the curve between which the failure probability rises
+    /// most, if it rises by at least 20 percentage points.
     pub fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
         let steps = self.curve.windows(2).map(|pair| (&pair[0], &pair[1]));
         let rise = |(before, after): &(&Likelihood, &Likelihood)| {
@@ -94,12 +98,13 @@ impl Cause {
     }
 }
 
-/// A time, as people read it.
+/// Formats a simulated time in seconds, such as "0.900 s".
 pub fn seconds(at_ns: u64) -> String {
     format!("{:.3} s", at_ns as f64 / 1e9)
 }
 
-/// Runs a case in which chance decides otherwise here and there.
+/// Reruns a case with the random choices in `edits` overridden, and with new random choices for the
+/// events in `fresh`.
 pub(crate) fn branch(
     case: &Case,
     edits: &Edits,
@@ -115,7 +120,7 @@ fn fails_same_way(trial: &Trial, failure: &Failure) -> bool {
     failed.is_some_and(|it| it.is_equivalent(failure))
 }
 
-/// A run that has had so many events and has not failed counts as one that passes.
+/// Returns the number of events after which a rerun that has not failed counts as passing.
 fn event_budget(failing: &Failing) -> u64 {
     failing.events * 3 + 1_000
 }

@@ -1,11 +1,13 @@
-//! When a failure was decided, and the nearest run that passes.
+//! Branches a failing run with new random choices to estimate the failure probability over time and
+//! to find the closest passing run.
 //!
-//! From some event on chance decides anew: of many such continuations some fail. That share over the run is a curve, and
-//! where it rises the failure was decided.
+//! A branch replays the run up to some event and then continues with a new seed. The fraction of
+//! branches that fail, plotted against that event, rises where the failure became likely.
 //!
-//! The nearest run that passes is the one with the latest single decision that comes out otherwise: a message is lost or
-//! late, a client does something else. Where no single one helps, the last event from which a continuation still passes
-//! leads there; of its decisions only those are kept without which it fails.
+//! The closest passing run differs in a single random choice, made as late as possible: for
+//! example, a message is lost or delayed, or a client sends another request. If no single choice
+//! avoids the failure, the search takes a passing branch from the latest possible event and
+//! minimizes the set of choices that it changes.
 
 use super::{Share, branch, event_budget, fails_same_way};
 use crate::decisions::{Decision, Edits, Resample, SOURCES};
@@ -16,41 +18,42 @@ use crate::shrink::{Failing, parallel_map, without_faults};
 
 use super::ablation::{Necessity, Need};
 
-/// Moments of the curve.
+/// The maximum number of points on the failure probability curve.
 const CURVE_POINTS: u64 = 24;
-/// Continuations from each of them.
+/// The number of branches that are run for each point on the curve.
 const BRANCHES_PER_POINT: u64 = 16;
-/// Runs that may be spent on leaving decisions as they were.
+/// The maximum number of reruns spent on minimizing the altered choices.
 const RUNS_MAX: u64 = 150;
-/// Events that may be spent on each of the two.
+/// The budget of simulated events for each search in this module.
 const EVENTS_MAX: u64 = 6_000_000;
 
-/// How likely a failure is at a moment.
+/// The estimated probability of the failure once the run has reached a given event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Likelihood {
-    /// The number of the event after which chance decides anew.
+    /// The number of the event after which the branches make new random choices.
     pub event: u64,
-    /// How many continuations fail in the same way.
+    /// The fraction of branches that fail in the same way.
     pub share: Share,
 }
 
-/// A run that is nearly the same and passes.
+/// A passing run that differs as little as possible from the failing run.
 #[derive(Clone, Debug)]
 pub struct Nearest {
-    /// What it is made of.
+    /// The seed and options of the passing run.
     pub case: Case,
-    /// The decisions that come out otherwise.
+    /// The random choices that differ from the failing run.
     pub edits: Edits,
-    /// What was changed, in words.
+    /// A description of the change, for the report.
     pub change: String,
-    /// The last event before the first of these decisions.
+    /// The number of the last event before the first altered choice, if known.
     pub after: Option<u64>,
 }
 
-/// The run with the latest decision without which it passes. One after the event at which it went wrong could only hide that.
+/// Finds the latest single random choice whose alteration makes the run pass. Ignores choices after
+/// `origin_event`, because altering them could only hide the damage.
 pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<Nearest> {
     let mut case = failing.case.clone();
-    // Any message may be lost then, and none is.
+    // A tiny loss rate makes every message's loss a choice that can be altered, but loses none.
     let loss_ppm = &mut case.options.network.loss_ppm;
     *loss_ppm = (*loss_ppm).max(1);
     let run = |edits: &Edits| branch(&case, edits, None, event_budget(failing)).0;
@@ -59,7 +62,7 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
         return None;
     }
     let runs_max = EVENTS_MAX / event_budget(failing);
-    // A run that is looked at later, or not at all, is not better for it.
+    // Skip the choices that schedule inspections: delaying or skipping one only hides the failure.
     let is_inspection = |purpose: u64| {
         let inspections = [Purpose::Audit, Purpose::Compare, Purpose::Backup];
         inspections.iter().any(|look| *look as u64 == purpose)
@@ -93,7 +96,8 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
     })
 }
 
-/// Lets chance decide anew after an event. Its decisions, if the run passes then.
+/// Reruns the case with new random choices after `event`. Returns those choices if the failure does
+/// not recur.
 fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits> {
     let fresh = Resample {
         events: event..u64::MAX,
@@ -108,7 +112,7 @@ fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits>
     (!fails_same_way(&trial, &failing.failure)).then_some(log.edits)
 }
 
-/// The curve of a run.
+/// Estimates the failure probability at evenly spaced events of the run.
 pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     let runs = EVENTS_MAX / event_budget(failing);
     let moments = CURVE_POINTS
@@ -136,7 +140,8 @@ pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
         .collect()
 }
 
-/// The run that parts from this one as late as chance alone lets one pass.
+/// Finds a passing run that branches from the failing run as late as possible, by changing only
+/// random choices.
 pub(super) fn by_last_passing_branch(
     failing: &Failing,
     curve: &[Likelihood],
@@ -145,7 +150,7 @@ pub(super) fn by_last_passing_branch(
     let continues = |event, salt| try_passing_branch(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
     let last = curve.iter().rposition(can_pass)?;
-    // Between the last moment that leaves a way out and the next one that does not.
+    // Bisect between the last point of the curve that has a passing branch and the next point.
     let (mut passing_event, mut failing_event) = (
         curve[last].event,
         curve.get(last + 1).map_or(failing.events, |it| it.event),
@@ -172,7 +177,7 @@ pub(super) fn by_last_passing_branch(
     })
 }
 
-/// The fewest of these decisions with which the run still passes.
+/// Minimizes `edits` by delta debugging: drops chunks of them as long as the run still passes.
 fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();
@@ -199,7 +204,7 @@ fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     kept.into_iter().collect()
 }
 
-/// What these decisions are about.
+/// Summarizes the altered choices by category, for the report.
 fn describe(edits: &Edits) -> String {
     let category_of = |purpose: u64| {
         let known = SOURCES.iter().find(|(_, purposes)| {
@@ -226,7 +231,8 @@ fn describe(edits: &Edits) -> String {
     counts.collect::<Vec<_>>().join(" and ")
 }
 
-/// The same run without the last fault that it needs: the nearest one, where chance alone changes nothing.
+/// Finds a passing run by removing the latest needed fault whose removal avoids the failure. This
+/// is the fallback when no change of random choices helps.
 pub(super) fn by_removing_fault(failing: &Failing, faults: &[Necessity]) -> Option<Nearest> {
     let plan = &failing.case.options.plan;
     let mut needed: Vec<_> = (0..plan.len())

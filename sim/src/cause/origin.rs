@@ -1,13 +1,16 @@
-//! Where a run went wrong: the step since which a member has held something that it should not.
+//! Finds the step that first made a member's state invalid, by bisecting over deterministic
+//! replays.
 //!
-//! A lost sector shows at the next start, a wrong cursor at the next event, and which property breaks then is a matter of
-//! chance. So the run is made again with inspections: one before its last step and, if that finds damage, ever closer ones
-//! back to the step that did it. Where nothing is damaged, the failure is its own origin.
+//! Damage often precedes its symptom: a lost sector shows at the next restart and a wrong watch
+//! cursor at the next event, and which property then fails is a matter of chance. The run is
+//! therefore replayed with an inspection of every member before its last step. If that finds
+//! damage, further replays inspect at ever closer steps until they isolate the step that caused it.
+//! If no member is damaged, the origin is the failure itself.
 //!
 //! ```text
-//!   sound   sound   sound │ damaged   damaged   fails
+//!   clean   clean   clean │ damaged   damaged   fails
 //!                 ┌───────┴──┐
-//!                 s  s  s  d  d        again, between these two
+//!                 c  c  c  d  d        next replay, between those two steps
 //! ```
 
 use quorate_core::types::MemberId;
@@ -18,33 +21,33 @@ use crate::run::{Failure, failure_of};
 use crate::world::{StepKind, World};
 use crate::{budget, decisions};
 
-/// Inspections in each further run.
+/// The number of inspections in each replay that narrows the search.
 const INSPECTIONS: u64 = 16;
 
-/// What went wrong first, of all that led to a failure.
+/// The first damage in the chain of events that led to a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The event at which it did.
+    /// The number of the event at which the damage occurred.
     pub event: u64,
-    /// What was being done.
+    /// The activity that the simulator was executing at that event.
     pub occasion: StepKind,
-    /// What was wrong then.
+    /// The violation that describes the damage.
     pub damage: Failure,
-    /// Whether it lay hidden until a later step.
+    /// Whether the damage went undetected until a later step.
     pub is_latent: bool,
 }
 
-/// A run after one of its steps.
+/// The result of inspecting all members after one step of a run.
 struct Inspection {
     step: u64,
-    /// The first event of that step.
+    /// The number of the step's first event.
     event: u64,
     occasion: StepKind,
     damaged: Vec<(MemberId, Failure)>,
 }
 
 impl Origin {
-    /// `None` if the run holds.
+    /// Replays `case` to find the origin of its failure. Returns `None` if the run passes.
     pub fn find(case: &Case) -> Option<Self> {
         let (mut steps, mut occasion) = (0_u64, StepKind::Other);
         let (failure, event) = run_while(case, |world| {
@@ -63,7 +66,7 @@ impl Origin {
         Some(latent.unwrap_or(at_failure))
     }
 
-    /// When, and what was wrong then, with the names of the run's record.
+    /// Describes when the damage occurred and what it was, using the member names in `record`.
     pub fn sentence(&self, record: &Record) -> String {
         let Self {
             event,
@@ -79,13 +82,13 @@ impl Origin {
         format!("{intro} at event {event}, {occasion}: {damage}")
     }
 
-    /// Whether the same went wrong in the same way, while the same was done.
+    /// Returns whether both origins are the same kind of damage during the same activity.
     pub fn is_like(&self, other: &Self) -> bool {
         self.occasion == other.occasion && self.damage.is_equivalent(&other.damage)
     }
 }
 
-/// The oldest damage of those that are there after this step.
+/// Finds the origin of the oldest damage that is still present after `step`, if there is any.
 fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     let last = inspect(case, &[step]).pop();
     let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
@@ -94,7 +97,7 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
         let stride = (earliest.step - last_clean_step).div_ceil(INSPECTIONS);
         let steps = (last_clean_step + stride..earliest.step).step_by(stride as usize);
         for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
-            // What has healed since has not led to the failure.
+            // Ignore damage that was repaired later, because it did not cause the failure.
             let is_still_damaged =
                 |member: &MemberId| earliest.damaged.iter().any(|(it, _)| it == member);
             earlier
@@ -115,7 +118,7 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     })
 }
 
-/// Makes the run, and inspects it after each of these steps, which ascend.
+/// Replays `case` and inspects all members after each of `steps`, which must be in ascending order.
 fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
     let mut inspected = Vec::new();
     let (mut step, mut event, mut occasion) = (0, 0, StepKind::Other);
@@ -134,7 +137,7 @@ fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
     inspected
 }
 
-/// The members that hold something wrong, and what.
+/// Returns each member whose state is invalid, with the violation that its inspection found.
 fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     let damaged = world.members().into_iter().filter_map(|member| {
         let damage = failure_of(|| world.inspect(member).err())?;
@@ -143,7 +146,8 @@ fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     damaged.collect()
 }
 
-/// Makes the run for as long as that is wanted. What it failed with, and its events.
+/// Runs `case` while `should_continue` returns `true`. Returns the failure, if any, and the number
+/// of events.
 fn run_while(
     case: &Case,
     should_continue: impl FnMut(&mut World) -> bool,
@@ -171,7 +175,7 @@ mod tests {
     fn panic_during_setup_has_origin_at_event_zero() {
         let mut options = Options::sample(0);
         options.tick = std::time::Duration::MAX;
-        let origin = Origin::find(&Case::new(0, options)).expect("its timers overflow");
+        let origin = Origin::find(&Case::new(0, options)).unwrap();
         assert_eq!((origin.event, &*origin.damage.checker), (0, "panic"));
     }
 

@@ -1,4 +1,4 @@
-//! What is said about a failure whose cause is known: a property that no correct cluster keeps.
+//! Tests for fault descriptions, branching with a new seed, and the comparison of two runs.
 
 use super::*;
 use crate::plan::Kind;
@@ -25,7 +25,7 @@ from = "1500ms"
 
 fn case() -> Case {
     let scenario = Scenario::parse("x.toml", SCENARIO);
-    scenario.expect("a scenario").case(1)
+    scenario.unwrap().case(1)
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn reseeding_changes_only_later_events() {
     }));
     assert_eq!(plain[..300], fresh[..300]);
     assert_ne!(plain, fresh);
-    // The log has what was decided, so that the same run is made without anything new.
+    // The log records the new choices, so replaying them as edits reproduces the branch.
     let run = || branch(&case, &edits, None, 400);
     let ((trial, _), record) = crate::record::record(run);
     let again: Vec<_> = (1..=trial.events)
@@ -88,7 +88,7 @@ fn compare_finds_the_first_diverging_event() {
         after: None,
         change: String::new(),
     };
-    let difference = compare(&failing, &nearest).expect("one of them has a crash");
+    let difference = compare(&failing, &nearest).unwrap();
     let [before, fails, _] = difference.side_by_side();
     assert!(!before.is_empty());
     assert!(

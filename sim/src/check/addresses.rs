@@ -1,5 +1,5 @@
-//! Addresses: where each member is to be reached is a function of the applied index, and what a member tells its own
-//! transport is that.
+//! Checks peer URLs against the committed log. The URLs that a member stores and passes to its
+//! transport must be a function of its applied index.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::{Facts, Violation, show};
 /// The peer URLs of each member.
 pub type Urls = BTreeMap<MemberId, Vec<String>>;
 
-/// Those after each entry that changed them.
+/// The expected peer URLs of all members after each log entry that changed them.
 #[derive(Debug)]
 pub struct Addresses {
     by_index: BTreeMap<u64, Urls>,
@@ -30,21 +30,21 @@ impl Default for Addresses {
 }
 
 impl Addresses {
-    /// The next entry is committed.
+    /// Applies the next committed entry.
     pub fn push(&mut self, entry: &Entry) {
         if entry.kind() != Ok(EntryType::EntryConfChange) {
             return;
         }
         let data = entry.data.clone().unwrap_or_default();
-        let change = ConfChange::decode(data).expect("a conf change that was committed");
+        let change = ConfChange::decode(data).expect("a committed conf change is decodable");
         let mut urls = self.at(entry.index).clone();
         if self.apply_change(&mut urls, &change).is_some() {
             self.by_index.insert(entry.index, urls);
         }
     }
 
-    /// `None` if the change changes no address: a member that is there is only promoted, and none gets an address of
-    /// another.
+    /// Applies a conf change to `urls`. Returns `None` if no URL changes, for example because the
+    /// change promotes an existing member or uses another member's URL.
     fn apply_change(&mut self, urls: &mut Urls, change: &ConfChange) -> Option<()> {
         let member = MemberId(change.node_id);
         if change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode) {
@@ -64,13 +64,14 @@ impl Addresses {
         Some(())
     }
 
-    /// Those after an entry.
+    /// Returns the expected peer URLs after the entry at `index`.
     pub fn at(&self, index: u64) -> &Urls {
         let found = self.by_index.range(..=index).next_back();
-        found.expect("those of nobody").1
+        found.expect("index 0 always has an entry").1
     }
 
-    /// Where a member that has applied everything up to `applied` tells its transport to look for the others.
+    /// Checks the peer URLs that `member` passed to its transport at applied index `applied`. They
+    /// must cover every member except `member` itself.
     pub fn check_transport(
         &self,
         facts: &mut Facts,
@@ -97,7 +98,7 @@ impl Addresses {
         })
     }
 
-    /// What a member that has applied everything up to `applied` takes for the addresses.
+    /// Checks the peer URLs in `member`'s member list at applied index `applied`.
     pub fn check(
         &self,
         facts: &mut Facts,
@@ -157,7 +158,11 @@ mod tests {
             addresses.push(&entry);
         }
         let at = |index, member| addresses.at(index).get(&member).map(|urls| urls[0].clone());
-        assert_eq!(at(3, a).as_deref(), Some("http://a"), "it was taken");
+        assert_eq!(
+            at(3, a).as_deref(),
+            Some("http://a"),
+            "the new URL belongs to another member"
+        );
         assert_eq!(at(5, a).as_deref(), Some("http://c"));
         assert_eq!(at(5, b).as_deref(), Some("http://b"));
         assert_eq!((at(6, b), at(7, a).as_deref()), (None, Some("http://b")));
@@ -177,8 +182,11 @@ mod tests {
         assert!(accepts(&[(b, "http://b")]));
         assert!(
             !accepts(&[]) && !accepts(&[(b, "http://a")]),
-            "not told, or wrongly"
+            "missing or wrong URL"
         );
-        assert!(!accepts(&[(a, "http://c"), (b, "http://b")]), "itself");
+        assert!(
+            !accepts(&[(a, "http://c"), (b, "http://b")]),
+            "includes the member itself"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Auth: permissions are a function of the applied index, and decided as the model decides it.
+//! Checks authorization against the reference model. A member's permissions must be a function of
+//! its applied index.
 //!
-//! Entries are judged by their results, like all others. Here are the decisions that each member takes by itself, and the
-//! rules that it keeps.
+//! Requests that go through the Raft log are checked by their results, like all other entries. This
+//! module checks the decisions that a member makes locally, and the auth state that it stores.
 
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::checkpoint::AuthContents;
@@ -12,7 +13,7 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_auth::*;
 use crate::model::{Auth, AuthCaller, unreadable_password};
 
-/// Whether an error is a decision about users.
+/// Returns whether `error` comes from authentication, authorization, or user and role management.
 pub fn is_auth_error(error: &RequestError) -> bool {
     use RequestError as Error;
     matches!(
@@ -36,7 +37,8 @@ pub fn is_auth_error(error: &RequestError) -> bool {
     ) || *error == unreadable_password()
 }
 
-/// A member that goes by `rules` has decided whether a user may read a range.
+/// Checks that a member's `rules` and the model agree on whether a user may read a range. Returns
+/// the member's decision.
 pub fn check_read(
     facts: &mut Facts,
     member: MemberId,
@@ -62,7 +64,9 @@ pub fn check_read(
     Ok(decision)
 }
 
-/// A member has decided whether a user may see or renew leases. One that leaves its cluster refuses without a decision.
+/// Checks a member's decision on whether a user may read or renew `lease` (all leases if `None`).
+/// Ignores `Stopped`, which a member that is leaving the cluster returns without checking
+/// permissions.
 pub fn check_permit(
     facts: &mut Facts,
     member: MemberId,
@@ -84,7 +88,7 @@ pub fn check_permit(
     })
 }
 
-/// The switch and the revision that a member goes by.
+/// Checks a member's auth-enabled flag and auth revision against the model.
 pub fn check_rules(
     facts: &mut Facts,
     member: MemberId,
@@ -105,7 +109,7 @@ pub fn check_rules(
     })
 }
 
-/// Users and roles in an image.
+/// Checks the users and roles in a checkpoint against the model.
 pub fn check_stored(
     facts: &mut Facts,
     member: MemberId,
@@ -153,7 +157,7 @@ mod tests {
     use super::*;
     use crate::model::Model;
 
-    /// Auth on; ann may read the key `a`.
+    /// Returns a model with auth enabled, in which the user `ann` may read the key `a`.
     fn model_with_auth() -> Model {
         let mut model = Model::new(1);
         let user = |name: &str| pb::InternalRaftRequest {
@@ -198,8 +202,8 @@ mod tests {
         ];
         for (index, request) in (1..).zip(requests) {
             let entry = Entry::normal(1, index, request.encode_to_vec().into());
-            let (_, applied) = model.apply(&entry).expect("a request");
-            applied.expect("it is allowed");
+            let (_, applied) = model.apply(&entry).unwrap();
+            applied.unwrap();
         }
         model
     }
@@ -275,7 +279,7 @@ mod tests {
             check_stored(&mut Facts::new(), A, 7, contents, model.auth_at(7)).is_ok()
         };
         assert!(check(&contents("a")));
-        assert!(!check(&contents("b")), "another permission");
+        assert!(!check(&contents("b")), "wrong permission");
         let without_users = AuthContents {
             users: Vec::new(),
             ..contents("a")

@@ -1,8 +1,10 @@
-//! Commitment: a leader counts the replicas of entries of its own term only; what came before is committed with them.
+//! Checks Raft's commit rule: a leader counts replicas only for entries of its own term, and
+//! commits earlier entries indirectly.
 //!
-//! An entry of an earlier term that stands on a majority may still be overwritten by a later leader (Raft paper, 5.4.2 and
-//! figure 8). The first member of the cluster to call entries committed has counted, so the last of them must be of
-//! the term in which it led. All others have been told.
+//! A later leader can still overwrite an entry of an earlier term that is stored on a majority
+//! (Raft paper, section 5.4.2 and figure 8). The first member to report an entry as committed must
+//! have counted replicas, so the entry at its commit index must be from the term in which it was
+//! leader. All other members learn the commit index from a leader.
 
 use quorate_core::types::MemberId;
 
@@ -11,7 +13,8 @@ use super::shadow::ShadowLog;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_commitment::*;
 
-/// A member went from one position to another with this log, and is the first to call its last entry committed.
+/// Checks the commit rule for the first member to reach the commit index `now.committed`. `before`
+/// is the member's previously observed state.
 pub fn check_first_commit(
     facts: &mut Facts,
     member: MemberId,
@@ -19,7 +22,7 @@ pub fn check_first_commit(
     before: Position,
     now: Position,
 ) -> Result<(), Violation> {
-    // Between two positions it may have heard of another leader.
+    // The leader may have committed and then stepped down between the two observations.
     let leader_term = match (before.leads, now.leads) {
         (_, true) => Some(now.term),
         (true, false) => Some(before.term),
@@ -64,9 +67,18 @@ mod tests {
             check_first_commit(&mut Facts::new(), MemberId(1), &log, before, now).is_ok()
         };
         let leader = at(4, 0, true);
-        assert!(check(leader, at(4, 2, true)), "with one of its own");
+        assert!(
+            check(leader, at(4, 2, true)),
+            "commits an entry of its own term"
+        );
         assert!(!check(leader, at(4, 1, true)), "figure 8");
-        assert!(check(leader, at(5, 2, false)), "it stepped down afterwards");
-        assert!(!check(at(4, 0, false), at(4, 2, false)), "nobody told it");
+        assert!(
+            check(leader, at(5, 2, false)),
+            "the leader stepped down after committing"
+        );
+        assert!(
+            !check(at(4, 0, false), at(4, 2, false)),
+            "a follower cannot be the first to commit"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Configurations: the set of voters, as Raft counts it, is the same at all members that have applied the same entries,
-//! and is what the log says.
+//! Checks that the configuration that Raft uses for quorums matches the committed log at each
+//! member's applied index.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use quorate_proto::raftpb::ConfState;
 use super::members::Members;
 use super::{Facts, Violation, show};
 
-/// A member that has applied everything up to `applied` counts by `found`; the log says `expected`.
+/// Checks a member's Raft configuration `found` against `expected`, the membership that the
+/// committed log gives at index `applied`.
 pub fn check(
     facts: &mut Facts,
     member: MemberId,
@@ -17,11 +18,11 @@ pub fn check(
     found: &ConfState,
     expected: &Members,
 ) -> Result<(), Violation> {
-    // Raft names nobody twice.
+    // Raft's ID lists have no duplicates, so equal length and inclusion imply equality.
     let same_members = |ids: &[u64], members: &BTreeSet<MemberId>| {
         ids.len() == members.len() && ids.iter().all(|id| members.contains(&MemberId(*id)))
     };
-    // Members change one at a time: no member ever counts by two sets at once.
+    // Members change one at a time, so a joint configuration is always a violation.
     let is_joint = !found.voters_outgoing.is_empty() || !found.learners_next.is_empty();
     let is_same = !is_joint
         && same_members(&found.voters, &expected.voters)
@@ -56,9 +57,12 @@ mod tests {
         assert!(check(&ConfState::simple(vec![2, 1], vec![3])));
         assert!(
             !check(&ConfState::simple(vec![1, 2, 3], vec![])),
-            "too early"
+            "learner promoted too early"
         );
-        assert!(!check(&ConfState::simple(vec![1, 2], vec![])), "too late");
+        assert!(
+            !check(&ConfState::simple(vec![1, 2], vec![])),
+            "learner is missing"
+        );
         let joint = ConfState {
             voters_outgoing: vec![1, 2],
             ..ConfState::simple(vec![1, 2], vec![3])

@@ -1,7 +1,8 @@
-//! The contract with clients: a request is carried out once at most, and an error is one that the situation allows.
+//! Checks the client contract: a request executes at most once, and fails only with an error that
+//! is valid for it.
 //!
-//! Errors that an entry has caused are compared with the model elsewhere; here it is the kind of request, and whether
-//! patience has really ended.
+//! The linearizability checker compares the errors from applying an entry with the model. This
+//! module checks that the error fits the kind of request, and that a timeout is not reported early.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,34 +14,38 @@ use super::ledger::Ledger;
 use super::{Facts, Violation, auth, show};
 pub use crate::compat::check_contract::*;
 
-/// Clocks are off by a tenth at most.
+/// Simulated clocks drift by at most one tenth, so a timeout may fire that much early.
 const CLOCK_DRIFT_DIVISOR: u32 = 10;
 
-/// What kind of request it is.
+/// The kind of a request, which determines the errors that it may return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestCategory {
-    /// Something through the log.
+    /// A request that goes through the Raft log.
     Proposal {
-        /// It puts keys, itself or in a transaction.
+        /// Whether the request puts keys, directly or in a transaction.
         puts: bool,
-        /// It reads or compacts at some revision, itself or in a transaction.
+        /// Whether the request reads or compacts at a specific revision, directly or in a
+        /// transaction.
         has_revision: bool,
-        /// It grants a lease.
+        /// Whether the request grants a lease.
         grants: bool,
-        /// It ends a lease.
+        /// Whether the request revokes a lease.
         revokes: bool,
     },
     /// A linearizable read.
     Read,
-    /// Something that only a leader answers.
+    /// A request that only the leader serves, such as a lease renewal.
     OfLeader,
-    /// Something else.
+    /// Any other request. Every error is accepted.
     Other,
 }
 
-/// The log has grown to these entries: no request stands in it twice. An id may, if nothing on the member's disk shows that
-/// an earlier life has used it; and what a member asks at the beginning of each life may then be the same, too.
-/// `shown_from` tells where the log began that the member had when it gave out an id.
+/// Checks that no request from index `from` onward was committed twice.
+///
+/// A restarted member may reuse a request ID that no longer appears on its disk, and the requests
+/// that it proposes at every startup may then be identical too. `log_start_of` therefore maps an ID
+/// to the first index of the member's log when it assigned that ID, and earlier entries are
+/// ignored.
 pub fn check_once(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -48,14 +53,14 @@ pub fn check_once(
     log_start_of: impl Fn(u64) -> u64,
 ) -> Result<(), Violation> {
     for index in from..=ledger.last() {
-        let committed = ledger.get(index).expect("within the ledger");
+        let committed = ledger.get(index).expect("the index is committed");
         let Some((id, _)) = &committed.applied else {
             continue;
         };
         let payload = committed.entry.payload();
         let first = log_start_of(*id);
         let is_same = |index: &&u64| {
-            let other = ledger.get(**index).expect("within the ledger");
+            let other = ledger.get(**index).expect("the index is committed");
             **index >= first && other.entry.payload() == payload
         };
         let indexes: Vec<_> = ledger.indexes_of(*id).iter().filter(is_same).collect();
@@ -70,7 +75,8 @@ pub fn check_once(
     Ok(())
 }
 
-/// A member gives a request this id: no entry has it that was in the member's log when it began.
+/// Checks that a newly assigned request ID does not occur in `log_at_startup`, the range of entries
+/// that the member's log held when it started.
 pub fn check_id(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -89,7 +95,7 @@ pub fn check_id(
     })
 }
 
-/// A member refuses a request that it has had for some time.
+/// Checks that `error` is valid for a request of this category that failed after `waited`.
 pub fn check_error(
     facts: &mut Facts,
     category: RequestCategory,
@@ -115,7 +121,7 @@ pub fn check_error(
         (RequestError::KeyNotFound, RequestCategory::Proposal { puts, .. }) => puts,
         (RequestError::NoSpace, RequestCategory::Proposal { puts, grants, .. }) => puts || grants,
         (RequestError::RequestTooManyRequests, _) => true,
-        // Which one it must be is what the entry's result says.
+        // The linearizability checker compares the exact error with the result of the entry.
         (RequestError::Corrupt, RequestCategory::Proposal { .. }) => true,
         (error, RequestCategory::Proposal { .. }) => auth::is_auth_error(error),
         _ => false,
@@ -163,7 +169,7 @@ mod tests {
             results.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
         }
         assert_eq!(results, [true, true, true, false]);
-        // The member's log began behind the first one when it gave out the id again.
+        // Reusing the ID is allowed if the first entry was no longer in the member's log.
         check_once(&mut facts, &ledger, 4, |_| 2).unwrap();
     }
 

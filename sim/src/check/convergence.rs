@@ -1,4 +1,5 @@
-//! Convergence: after everything has healed, all members are the same, and serve.
+//! Checks convergence and liveness: after all faults heal, the cluster serves requests and all
+//! members hold the same state.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use quorate_proto::etcdserverpb::AlarmMember;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_convergence::*;
 
-/// What a member holds in the end.
+/// A member's state at the end of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalState {
     /// The applied index.
@@ -18,16 +19,16 @@ pub struct FinalState {
     pub revision: i64,
     /// The compact revision.
     pub compacted: i64,
-    /// `HashKV` at that revision.
+    /// The `HashKV` result at `revision`.
     pub hash: u32,
-    /// `HashKV` at an earlier one, where it can be told.
+    /// An earlier revision and its `HashKV` result, if available.
     pub earlier: Option<(i64, u32)>,
-    /// The alarms that it lists.
+    /// The alarms that the member reports.
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Nothing works although faults have ended: that is excused only by disks of which too many hold what was never written
-/// there, so that no quorum of voters can have all of the log.
+/// Checks a cluster that makes no progress after the faults have ended. This is acceptable only if
+/// at most half of the members have intact disks, because then no quorum can hold the whole log.
 pub fn check_stall_is_justified(
     facts: &mut Facts,
     intact: usize,
@@ -41,7 +42,7 @@ pub fn check_stall_is_justified(
     })
 }
 
-/// Compares the members with each other.
+/// Checks that all members have the same final state.
 pub fn check(facts: &mut Facts, states: &BTreeMap<MemberId, FinalState>) -> Result<(), Violation> {
     let Some((reference, first)) = states.first_key_value() else {
         return Err(Violation::new(
@@ -62,7 +63,7 @@ pub fn check(facts: &mut Facts, states: &BTreeMap<MemberId, FinalState>) -> Resu
     Ok(())
 }
 
-/// Compares the checkpoints that all members wrote at one applied index.
+/// Checks that the checkpoints that all members wrote at one applied index are byte-identical.
 pub fn check_checkpoints(
     facts: &mut Facts,
     checkpoints: &BTreeMap<MemberId, Bytes>,
@@ -93,7 +94,7 @@ pub fn check_checkpoints(
     Ok(())
 }
 
-/// The leases that a member lists, against those of the log.
+/// Checks the lease IDs that a member lists against the committed log.
 pub fn check_leases(
     facts: &mut Facts,
     member: MemberId,

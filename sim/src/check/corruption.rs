@@ -1,7 +1,8 @@
-//! Corruption: members that hold something else than the others are found, and no other is suspected.
+//! Checks corruption detection: members with corrupted data are identified, and no healthy member
+//! is blamed.
 //!
-//! The altered members are known here, so that both can be judged: a comparison that finds damage where there is none,
-//! and damage that a comparison should have found.
+//! The simulator records which members it corrupted. With that ground truth, it can recognize both
+//! false alarms and corruption that a hash comparison should have found.
 
 use std::collections::BTreeSet;
 
@@ -10,29 +11,30 @@ use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
 
-/// Whose data were altered, and what followed.
+/// Tracks the members whose data the simulator has corrupted.
 #[derive(Debug, Default)]
 pub struct Corruption {
     corrupted: BTreeSet<MemberId>,
 }
 
 impl Corruption {
-    /// What a member holds was altered, or it has taken over what was.
+    /// Records that a member's data was corrupted, or that it installed a corrupted snapshot.
     pub fn alter(&mut self, member: MemberId) {
         self.corrupted.insert(member);
     }
 
-    /// Whether what a member holds may not be what the log makes.
+    /// Returns whether the member's data may differ from the state that the committed log produces.
     pub fn is_altered(&self, member: MemberId) -> bool {
         self.corrupted.contains(&member)
     }
 
-    /// Whether anybody was altered.
+    /// Returns whether any member's data was corrupted.
     pub fn any_altered(&self) -> bool {
         !self.corrupted.is_empty()
     }
 
-    /// A member of a cluster with so many voters has compared data.
+    /// Checks the findings of a hash comparison by `reporter` for false alarms. `voters` is the
+    /// number of voters in the cluster.
     pub fn on_compared(
         &self,
         facts: &mut Facts,
@@ -60,14 +62,14 @@ impl Corruption {
         })
     }
 
-    /// Whether the altered are no minority: snapshots of altered data make more of them, and where a majority decides who
-    /// is wrong, it is then whoever was not altered.
+    /// Returns whether at least half of the voters are corrupted. Snapshots spread corruption, and
+    /// a majority vote may then blame a healthy member.
     fn at_least_half_corrupted(&self, voters: usize) -> bool {
         2 * self.corrupted.len() >= voters
     }
 
-    /// The alarm CORRUPT was raised for a member, by the request with this id. An altered member may take the others
-    /// for it: etcd's leader believes its own data.
+    /// Checks a CORRUPT alarm that the request `id` raised for `member`. A corrupted member may
+    /// blame a healthy one, because etcd's leader trusts its own data.
     pub fn on_alarm(
         &self,
         facts: &mut Facts,
@@ -131,7 +133,8 @@ mod tests {
             |voters, of| corruption.on_compared(&mut facts, voters, reporter, &[ahead(of)]);
         compare(3, 2).unwrap();
         assert!(compare(3, 3).is_err());
-        // Two of three hold the altered data after a snapshot: the majority takes the third for the wrong one.
+        // After a snapshot, two of three members are corrupted, so the majority blames the healthy
+        // one.
         corruption.alter(MemberId(3));
         let mut compare =
             |voters, of| corruption.on_compared(&mut facts, voters, reporter, &[ahead(of)]);
@@ -148,7 +151,11 @@ mod tests {
             raised.map_err(|violation| violation.property)
         };
         assert_eq!(alarm(1, 2), Ok(()));
-        assert_eq!(alarm(1, 0), Ok(()), "nobody knows which");
+        assert_eq!(
+            alarm(1, 0),
+            Ok(()),
+            "member 0 means that the culprit is unknown"
+        );
         assert_eq!(alarm(1, 3), Err("corruption.member"));
         assert_eq!(alarm(2, 3), Ok(()));
     }

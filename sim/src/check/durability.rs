@@ -1,4 +1,5 @@
-//! Durability: what was acknowledged is on the platters of a quorum, and what the log's writer calls synced is there.
+//! Checks durability: an acknowledged write is synced on a quorum, and everything that the WAL
+//! reports as synced survives a power loss.
 
 use quorate_core::node::LogContents;
 use quorate_core::replica::Copied;
@@ -13,10 +14,13 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_durability::*;
 use crate::disk::SimDisk;
 
-/// A write is acknowledged at this moment.
+/// Checks that the entry of request `id` is synced on a quorum at the moment when the client is
+/// acknowledged.
 pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Result<(), Violation> {
     for &index in ledger.indexes_of(id) {
-        let committed = ledger.get(index).expect("an index of the ledger");
+        let committed = ledger
+            .get(index)
+            .expect("indexes_of returns committed indexes");
         facts.expect("durable.ack", raft.on_quorum(&committed.entry), || {
             format!(
                 "request {id:x} was acknowledged to the client, but entry {index} was not yet \
@@ -27,7 +31,8 @@ pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Resul
     Ok(())
 }
 
-/// What a log on a disk must hold if `shadow` was synced: its entries and its vote, or later ones.
+/// Checks that the recovered log `found` contains the entries, term and vote that `shadow` records
+/// as synced, or newer ones that replaced them.
 pub fn check_recovered(
     facts: &mut Facts,
     property: &'static str,
@@ -61,14 +66,16 @@ pub fn check_recovered(
             show::member(member)
         )
     })?;
-    // A snapshot that was never synced may have survived, which contradicts what was synced: that is gone then.
+    // An unsynced snapshot may survive a crash. If it conflicts with the synced entries, it
+    // legitimately replaces them.
     if durable
         .term(found.base)
         .is_some_and(|term| term != found.base_term)
     {
         return Ok(());
     }
-    // A write that was never synced may have survived, and may have cut the log to put later entries there.
+    // An unsynced write may survive a crash, and may have truncated the log to append newer
+    // entries.
     let replaces = |entry: &&Entry| {
         durable
             .term(entry.index)
@@ -93,7 +100,8 @@ pub fn check_recovered(
     })
 }
 
-/// Somebody has copied a part of a member's log: it is there without gaps, and as it was written.
+/// Checks that a range of entries copied from a member's WAL has no gaps and matches what was
+/// written.
 pub fn check_copy(
     facts: &mut Facts,
     member: MemberId,
@@ -101,7 +109,7 @@ pub fn check_copy(
     shadow: &Shadow,
 ) -> Result<(), Violation> {
     let Ok(entries) = &copied.entries else {
-        return Ok(()); // The disk is damaged, which is said.
+        return Ok(()); // The copy reported disk damage.
     };
     let is_right = |(index, entry): (u64, &Entry)| {
         let synced = shadow.durable.entry(index);
@@ -120,16 +128,16 @@ pub fn check_copy(
     })
 }
 
-/// A log as recovery finds it.
+/// The Raft log that crash recovery reads from a member's disk.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveredLog<'a> {
     /// The index of the checkpoint that the log follows.
     pub base: u64,
-    /// The term of the entry there.
+    /// The term of the entry at `base`.
     pub base_term: u64,
-    /// The entries after it.
+    /// The entries after `base`.
     pub entries: &'a [Entry],
-    /// The hard state.
+    /// The recovered term, vote and commit index.
     pub hard_state: HardState,
 }
 
@@ -145,14 +153,15 @@ impl<'a> From<&'a LogContents> for RecoveredLog<'a> {
 }
 
 impl<'a> RecoveredLog<'a> {
-    /// The entry at an index, if the log held it.
+    /// Returns the entry at `index`, if the recovered log contains it.
     pub fn entry(&self, index: u64) -> Option<&'a Entry> {
         self.entries
             .get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?)
     }
 }
 
-/// Recovers the log from what is on the platter at this moment, as if the power went and nothing else survived.
+/// Checks that the WAL would survive an immediate power loss, by recovering it from only the synced
+/// data on `disk`.
 pub fn check_power_loss(
     facts: &mut Facts,
     member: MemberId,

@@ -1,8 +1,9 @@
-//! Linearizability once more, black-box: what the clients of registers saw is judged as if nothing were known of the log.
+//! Records the history of the register clients, and cross-checks the black-box linearizability
+//! checker against the committed log.
 //!
-//! The judge of [`crate::history`] and the oracles that know the log must come to the same verdict. At the end of a run
-//! it gets the history as it was, and a copy in which one answer is falsified: what the log explains the judge must
-//! accept, and what it rejects must contradict the log.
+//! The checker in [`crate::history`] never sees the log. At the end of a run, it receives the real
+//! history and a copy with one falsified response. It must accept every history that matches the
+//! log, so any history that it rejects must contradict the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,20 +23,21 @@ use crate::history::{
 };
 use crate::random::Stream;
 
-/// What the judge said of a falsified copy.
+/// The outcome of checking a copy of the history in which one response was falsified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TamperVerdict {
-    /// It contradicts the log, and the judge rejects it.
+    /// The copy contradicts the committed log, and the black-box checker rejects it.
     Seen,
-    /// It contradicts the log, but another log would explain it.
+    /// The copy contradicts the committed log, but is still linearizable.
     Explained,
-    /// The log explains it just as well.
+    /// The copy still matches the committed log.
     Harmless,
-    /// There was nothing to falsify.
+    /// No response could be falsified.
     Nothing,
 }
 
-/// Judges a history and a falsified copy.
+/// Checks `history`, and a copy with one falsified response, with both the committed log and the
+/// black-box checker.
 pub fn check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -59,7 +61,8 @@ pub fn check(
     })
 }
 
-/// Both verdicts: of the log, and of the judge; a violation if they cannot both be right.
+/// Returns the white-box verdict from the committed log and whether the black-box checker accepts
+/// `history`, or a violation if the verdicts are incompatible.
 fn cross_check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -101,8 +104,8 @@ fn compare_verdicts(
     })
 }
 
-/// Whether the log explains a history: each answer is the log's at its revision, the revisions follow real time, and
-/// nothing has changed these keys but what is in the history.
+/// Checks `history` against the committed log: each response matches the model at its revision,
+/// revisions respect real-time order, and only the recorded operations changed the keys.
 fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     check_changes_have_writers(ledger, history, &revision_floors(history)?)?;
     for (number, operation) in history.0.iter().enumerate() {
@@ -112,7 +115,8 @@ fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// For each operation the highest revision of what had ended when it began; an error if an answer is not above its own.
+/// Returns, for each operation, the highest revision returned by any operation that finished before
+/// it started. Fails if a response has a lower revision, or a write has the same one.
 fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     let mut times = Vec::new();
     for (number, operation) in history.0.iter().enumerate() {
@@ -121,7 +125,7 @@ fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
             times.push((response.ended_ns, false, number));
         }
     }
-    // What ends at the moment at which something else begins has not ended before it.
+    // On equal timestamps, sort starts before ends, so that the operations count as concurrent.
     times.sort_by_key(|(at_ns, is_start, _)| (*at_ns, !is_start));
     let mut floors = vec![0; history.0.len()];
     let mut highest = 0;
@@ -144,8 +148,9 @@ fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     Ok(floors)
 }
 
-/// Each change of these keys is that of an answered operation, or may be that of one without an answer: it comes after
-/// everything that had ended when that one began.
+/// Checks that every committed change to the history's keys comes from a completed operation, or
+/// can come from one without a response. In that case, the change's revision must be above the
+/// operation's floor.
 fn check_changes_have_writers(
     ledger: &Ledger,
     history: &History,
@@ -184,7 +189,8 @@ fn check_changes_have_writers(
             continue;
         }
         let is_known = if change.deleted {
-            // Any of those that may be it serves: the later changes may be them just as well.
+            // Any matching delete can be consumed here: revisions ascend, so the others also match
+            // all later changes.
             let floors = deletions.entry(key).or_default();
             let fits = floors.iter().position(|floor| *floor < revision);
             fits.map(|index| floors.swap_remove(index)).is_some()
@@ -290,7 +296,8 @@ fn is_write(found: &StepResult) -> bool {
     }
 }
 
-/// Falsifies one answer: an old value, none, one that was never written, or another revision.
+/// Falsifies one random response with a stale value, a missing key, a value that was never written,
+/// or a wrong revision. Returns whether it changed anything.
 fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
     let has_response = |operation: &&mut Operation| operation.answer.is_some();
     let mut completed: Vec<_> = history.0.iter_mut().filter(has_response).collect();
@@ -298,7 +305,10 @@ fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
         return false;
     }
     let index = stream.below(completed.len() as u64) as usize;
-    let response = completed[index].answer.as_mut().expect("filtered");
+    let response = completed[index]
+        .answer
+        .as_mut()
+        .expect("only operations with a response were selected");
     let shift = if stream.chance(500_000) { 1 } else { -1 };
     match &mut response.results[..] {
         [StepResult::Got(kvs)] => match (stream.below(4), kvs.first_mut()) {
@@ -317,7 +327,8 @@ fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
     true
 }
 
-/// A request as an operation of a history; `None` if histories cannot hold it.
+/// Converts a request to a history operation. Returns `None` if the history format cannot express
+/// the request.
 pub fn operation(
     client: u64,
     began_ns: u64,
@@ -364,13 +375,13 @@ pub fn operation(
     })
 }
 
-/// A linearizable read as an operation.
+/// Converts a linearizable read to a history operation.
 pub fn read(client: u64, began_ns: u64, range: &pb::RangeRequest) -> Operation {
     let step = Step::Get(keys(&range.key, &range.range_end));
     Operation::of(client, began_ns, step)
 }
 
-/// Adds what a member answered.
+/// Completes `operation` with the response to a put, delete or transaction.
 pub fn with_response(operation: Operation, ended_ns: u64, response: &Response) -> Operation {
     let revision =
         |header: &Option<pb::ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
@@ -393,7 +404,10 @@ pub fn with_response(operation: Operation, ended_ns: u64, response: &Response) -
             });
             let found = found.collect();
             let mut operation = operation.with_response(ended_ns, revision(&txn.header), found);
-            let completion = operation.answer.as_mut().expect("just given");
+            let completion = operation
+                .answer
+                .as_mut()
+                .expect("the response was set above");
             completion.succeeded = txn.succeeded;
             operation
         }
@@ -401,7 +415,7 @@ pub fn with_response(operation: Operation, ended_ns: u64, response: &Response) -
     }
 }
 
-/// Adds what a read saw.
+/// Completes `operation` with the response to a range request.
 pub fn with_read_response(
     operation: Operation,
     ended_ns: u64,
@@ -438,7 +452,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What clients of registers have asked and heard, while the run goes on.
+/// Records the invocations and responses of the register clients during a run.
 #[derive(Debug, Default)]
 pub struct Recorder {
     history: History,
@@ -446,21 +460,26 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A client asks.
+    /// Records that a client has sent a request.
     pub fn on_invoke(&mut self, operation: Operation) {
         let client = operation.client;
         let before = self.pending.insert(client, operation);
-        assert!(before.is_none(), "one operation at a time");
+        assert!(
+            before.is_none(),
+            "a client has at most one pending operation"
+        );
     }
 
-    /// It hears, or gives up.
+    /// Records that the client's pending operation has returned or timed out. `end` attaches the
+    /// response, if any.
     pub fn on_return(&mut self, client: u64, end: impl FnOnce(Operation) -> Operation) {
         if let Some(operation) = self.pending.remove(&client) {
             self.history.0.push(end(operation));
         }
     }
 
-    /// Everything; what is still open is unknown.
+    /// Removes and returns the history. Operations that are still pending are included without a
+    /// response.
     pub fn take(&mut self) -> History {
         let pending = std::mem::take(&mut self.pending);
         self.history.0.extend(pending.into_values());
@@ -554,7 +573,7 @@ mod tests {
         };
         let fits = cross_check(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
         assert!(fits.0.is_ok() && fits.1);
-        // Another key was read at the revision of the write that had not begun.
+        // A read of another key returned revision 3 before the write at that revision had started.
         earlier =
             Operation::get(1, 20, "other").with_response(25, 3, vec![StepResult::Got(Vec::new())]);
         let (white_box, black_box) =

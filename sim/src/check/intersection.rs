@@ -1,8 +1,8 @@
-//! Changes of the members, one after the other: any quorum before a change and any quorum after it have a member in common,
-//! and no change is put into a log while its leader has another one before it that it has not applied.
+//! Checks quorum intersection across membership changes.
 //!
-//! Both together are what makes changes by single members safe (Raft thesis, 4.1): the second rule is why only neighbours
-//! among configurations are ever in force at the same time.
+//! Single-server changes are safe under two rules (Raft thesis, section 4.1). First, every quorum
+//! before a change overlaps every quorum after it. Second, a leader proposes no change until it has
+//! applied the previous one, so only adjacent configurations are ever in use at the same time.
 
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Entry, EntryType};
@@ -11,7 +11,7 @@ use super::members::Members;
 use super::shadow::ShadowLog;
 use super::{Facts, Violation, show};
 
-/// The entry at `index` is committed, and makes other members.
+/// Checks that the quorums before and after the membership change at `index` overlap.
 pub fn check_step(
     facts: &mut Facts,
     index: u64,
@@ -29,7 +29,8 @@ pub fn check_step(
     })
 }
 
-/// A leader that has applied everything up to `applied` puts an entry into its log.
+/// Checks an entry that a leader appends at applied index `applied`. A membership change must not
+/// be joint, and must not follow an unapplied change.
 pub fn check_proposed(
     facts: &mut Facts,
     leader: MemberId,
@@ -84,8 +85,14 @@ mod tests {
             check_step(&mut Facts::new(), 9, &before, &after).is_ok()
         };
         assert!(check(&[1, 2, 3], &[1, 2, 3, 4]) && check(&[1, 2], &[1]));
-        assert!(!check(&[1, 2, 3], &[1, 2, 3, 4, 5]), "two at once");
-        assert!(!check(&[1, 2, 3], &[1, 2, 4]), "a swap");
+        assert!(
+            !check(&[1, 2, 3], &[1, 2, 3, 4, 5]),
+            "adds two voters at once"
+        );
+        assert!(
+            !check(&[1, 2, 3], &[1, 2, 4]),
+            "replaces a voter in one step"
+        );
     }
 
     #[test]
@@ -108,6 +115,6 @@ mod tests {
             r#type: Some(EntryType::EntryConfChangeV2 as i32),
             ..change(3)
         };
-        assert!(!check(2, &joint), "of several members at once");
+        assert!(!check(2, &joint), "joint change");
     }
 }

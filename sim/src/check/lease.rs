@@ -1,8 +1,9 @@
-//! Leases: never too early, never for ever, with all their keys at once, and over when they are over.
+//! Checks lease safety and liveness: a lease never expires early, eventually expires, deletes its
+//! keys atomically, and cannot be renewed afterward.
 //!
-//! A lease is promised to last for its TTL from the moment at which the grant or the renewal that was acknowledged last
-//! had come to a member. The leader that ends it measures that with a clock of its own, which may run a little fast;
-//! the fastest that was seen sets the shortest time that a TTL may take. What a client ends itself may end at any time.
+//! A lease must last for its TTL from the arrival of the last acknowledged grant or renewal. The
+//! leader measures the TTL on its own clock, which may run fast, so the fastest clock in the run
+//! sets the lower bound. A client may revoke a lease at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,53 +17,55 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 
 const SECOND: u64 = 1_000_000_000;
-/// Clocks run at this rate when they are right, and this slow at the slowest.
+/// Clock rates in parts per million: an accurate clock, and the slowest simulated clock.
 const RATE_NOMINAL: u64 = 1_000_000;
 const RATE_MIN: u64 = 900_000;
-/// What the end of a lease may take after its time, in a cluster that works: proposing, and proposing again what was
-/// lost.
+/// The maximum delay from a lease's deadline to its committed revocation in a healthy cluster. It
+/// allows for retrying lost proposals.
 const EXPIRY_DELAY_NS_MAX: u64 = 8 * SECOND;
-/// From one note of what is left to the next.
+/// The interval at which a leader checkpoints the remaining TTL of a lease.
 const CHECKPOINT_INTERVAL_NS: u64 = 300 * SECOND;
 
-/// What is known of all leases.
+/// The lease checker, which tracks every lease that the committed log has granted.
 #[derive(Debug)]
 pub struct Leases {
     leases: BTreeMap<i64, TrackedLease>,
-    /// Leases that a client wanted to end, whatever came of it.
+    /// The leases that a client has tried to revoke, whether or not the request succeeded.
     revoke_requested: BTreeSet<i64>,
-    /// The lease that ended at each index of the log.
+    /// The ID of the revoked lease, keyed by the log index of the revocation.
     ended_at: BTreeMap<u64, i64>,
-    /// The rate of the fastest clock so far.
+    /// The rate of the fastest clock so far, in parts per million.
     rate_max: u64,
-    /// How far the ledger was read.
+    /// The last committed index that this checker has processed.
     processed_index: u64,
-    /// When members began to lead.
+    /// The simulated time of each leader election.
     elected_ns: Vec<u64>,
-    /// Whether leaders note what is left.
+    /// Whether lease checkpointing is enabled.
     has_checkpoints: bool,
-    /// The election timeout, if they do and nothing but hand-overs keeps them from it.
-    with_checkpoints: Option<u64>,
+    /// The election timeout, if lease checkpointing is enabled and only leadership transfers
+    /// disturb the cluster. `None` disables the deadline that relies on checkpoints.
+    stable_election_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct TrackedLease {
     ttl: i64,
-    /// When the request came that was acknowledged last; 0 if none was.
+    /// The arrival time of the latest acknowledged grant or renewal, or 0 if there is none.
     acknowledged_from_ns: u64,
-    /// The last time that anybody did something that may make it longer.
+    /// The time of the latest grant or renewal attempt, which may have extended the lease.
     extended_ns: u64,
     ended_ns: Option<u64>,
 }
 
-/// An acknowledgement that a lease lasts.
+/// An acknowledged grant or renewal, which guarantees that the lease lasts for its TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
-    /// The lease.
+    /// The lease ID.
     pub lease: i64,
-    /// For so many seconds.
+    /// The TTL in the response, in seconds.
     pub ttl: i64,
-    /// From when on: when the request came to the member that answers.
+    /// The time at which the request arrived at the responding member. The TTL counts from this
+    /// time.
     pub came_ns: u64,
 }
 
@@ -76,49 +79,50 @@ impl Default for Leases {
             processed_index: 0,
             elected_ns: Vec::new(),
             has_checkpoints: false,
-            with_checkpoints: None,
+            stable_election_ns: None,
         }
     }
 }
 
 impl Leases {
-    /// Those of a cluster whose leaders note what is left; with its election timeout, if nothing goes wrong there.
+    /// Creates the checker for a cluster with lease checkpointing. Pass the election timeout only
+    /// if the run has no disruptive faults; it enables a tighter expiry deadline.
     pub fn with_checkpoints(election_ns: Option<u64>) -> Self {
         Self {
             has_checkpoints: true,
-            with_checkpoints: election_ns,
+            stable_election_ns: election_ns,
             ..Self::default()
         }
     }
 
-    /// A member begins to lead.
+    /// Records that a member has become leader.
     pub fn on_leader(&mut self, now_ns: u64) {
         self.elected_ns.push(now_ns);
     }
 
-    /// Some member's monotonic clock runs at this rate, in a million.
+    /// Records the rate of a member's monotonic clock, in parts per million.
     pub fn on_rate(&mut self, rate: u64) {
         self.rate_max = self.rate_max.max(rate);
     }
 
-    /// A client asks for the end of a lease.
+    /// Records that a client has requested the revocation of `lease`.
     pub fn on_revoke_requested(&mut self, lease: i64) {
         self.revoke_requested.insert(lease);
     }
 
-    /// A renewal has come somewhere.
+    /// Records that a renewal request for `lease` has arrived at a member.
     pub fn on_renewal_requested(&mut self, now_ns: u64, lease: i64) {
         if let Some(tracked) = self.leases.get_mut(&lease) {
             tracked.extended_ns = now_ns;
         }
     }
 
-    /// How far the log was read.
+    /// Returns the last committed index that this checker has processed.
     pub fn processed_index(&self) -> u64 {
         self.processed_index
     }
 
-    /// Reads what the log has committed since the last time.
+    /// Processes the entries committed since the last call, and checks the timing of each expiry.
     pub fn follow(
         &mut self,
         facts: &mut Facts,
@@ -137,13 +141,15 @@ impl Leases {
                     self.leases.insert(granted.id, tracked);
                 }
                 Some((_, Ok(Response::LeaseRevoke(_)))) => {
-                    let lease = committed.revoked().expect("the entry of its result");
+                    let lease = committed
+                        .revoked()
+                        .expect("a revoke response comes from a revoke request");
                     self.ended_at.insert(self.processed_index, lease);
                     self.on_end(facts, now_ns, lease)?;
                 }
                 Some((_, Ok(Response::Done))) => {
                     let request = decode::<pb::InternalRaftRequest>(committed.entry.payload());
-                    let request = request.expect("entries are requests");
+                    let request = request.expect("an applied entry holds a request");
                     let is_allowed = self.has_checkpoints || request.lease_checkpoint.is_none();
                     facts.expect("lease.noted", is_allowed, || {
                         format!(
@@ -161,7 +167,7 @@ impl Leases {
 
     fn on_end(&mut self, facts: &mut Facts, now_ns: u64, lease: i64) -> Result<(), Violation> {
         let tracked = self.leases.get_mut(&lease);
-        let tracked = tracked.expect("a lease that ends was granted");
+        let tracked = tracked.expect("a revoked lease was granted earlier");
         tracked.ended_ns = Some(now_ns);
         if self.revoke_requested.contains(&lease) {
             return Ok(());
@@ -171,7 +177,8 @@ impl Leases {
         self.check_not_early(facts, lease, &tracked, now_ns)
     }
 
-    /// A new leader goes on from the last note of what is left, not from the whole TTL.
+    /// Checks that a lease did not expire late. With lease checkpoints, a new leader must resume
+    /// from the checkpointed remaining TTL instead of the full TTL.
     fn check_not_late(
         &self,
         facts: &mut Facts,
@@ -179,14 +186,15 @@ impl Leases {
         tracked: &TrackedLease,
         ended_ns: u64,
     ) -> Result<(), Violation> {
-        let Some(election_ns) = self.with_checkpoints else {
+        let Some(election_ns) = self.stable_election_ns else {
             return Ok(());
         };
         let first = self
             .elected_ns
             .partition_point(|at| *at < tracked.extended_ns);
         let since = &self.elected_ns[first..];
-        // Who leads for long loses only what came after its last note; the first one may have made none yet.
+        // Each leader change loses only the time since that leader's last checkpoint. The first
+        // leader may not have written a checkpoint yet.
         let uncheckpointed = since.windows(2).map(|terms| {
             let tenure_ns = (terms[1] - terms[0]).saturating_sub(EXPIRY_DELAY_NS_MAX);
             tenure_ns % CHECKPOINT_INTERVAL_NS
@@ -218,7 +226,8 @@ impl Leases {
         tracked: &TrackedLease,
         ended_ns: u64,
     ) -> Result<(), Violation> {
-        // The clock may have become fast after the promise.
+        // Use the fastest rate of the whole run, because a clock may speed up after the
+        // acknowledgment.
         let deadline_ns =
             tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
         let is_promised = tracked.acknowledged_from_ns > 0;
@@ -238,12 +247,13 @@ impl Leases {
         )
     }
 
-    /// A grant is acknowledged.
+    /// Checks and records an acknowledged grant.
     pub fn on_granted(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
         self.on_promise(facts, promise)
     }
 
-    /// A renewal is acknowledged.
+    /// Checks and records an acknowledged renewal. The lease must have existed when the request
+    /// arrived.
     pub fn on_renewed(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
         let ended_ns = self
             .leases
@@ -275,7 +285,7 @@ impl Leases {
                  never granted"
             )
         })?;
-        let tracked = tracked.expect("just looked at");
+        let tracked = tracked.expect("the check above found the lease");
         facts.expect("lease.renewal", tracked.ttl == ttl, || {
             format!(
                 "a response reported a TTL of {ttl} s for lease {lease}, but the lease was \
@@ -285,7 +295,7 @@ impl Leases {
         })?;
         tracked.acknowledged_from_ns = tracked.acknowledged_from_ns.max(arrived_ns);
         let tracked = *tracked;
-        // It may have ended while the answer was on its way.
+        // The lease may have expired while the response was in flight.
         if let Some(ended_ns) = tracked.ended_ns
             && !self.revoke_requested.contains(&lease)
         {
@@ -294,7 +304,8 @@ impl Leases {
         Ok(())
     }
 
-    /// In a cluster that has worked since `since_ns` under one leader: each lease ends in time. `true` if all have ended.
+    /// Checks that no lease outlives its deadline in a cluster that has been healthy, with one
+    /// leader, since `since_ns`. Returns whether all leases have expired or been revoked.
     pub fn check_all_expire(
         &self,
         facts: &mut Facts,
@@ -323,26 +334,27 @@ impl Leases {
         Ok(all_ended)
     }
 
-    /// The TTL that a lease was granted, if it ever was.
+    /// Returns the granted TTL of `lease` in seconds, or `None` if it was never granted.
     pub fn granted(&self, lease: i64) -> Option<i64> {
         self.leases.get(&lease).map(|tracked| tracked.ttl)
     }
 
-    /// Whether a lease has ended; `None` if it was never granted.
+    /// Returns whether `lease` has expired or been revoked, or `None` if it was never granted.
     pub fn has_ended(&self, lease: i64) -> Option<bool> {
         let tracked = self.leases.get(&lease)?;
         Some(tracked.ended_ns.is_some())
     }
 
-    /// How long the longest lease that is left may last, by the slowest clock.
+    /// Returns the longest TTL of any live lease, in nanoseconds as the slowest clock would time
+    /// it.
     pub fn longest_ns(&self) -> u64 {
         let live = self.leases.values().filter(|it| it.ended_ns.is_none());
         let longest = live.map(|tracked| true_duration_ns(tracked.ttl, RATE_MIN));
         longest.max().unwrap_or(0)
     }
 
-    /// A member has applied the entries after `before` up to `applied`: where a lease ended, its keys are gone, in one
-    /// revision that did nothing else.
+    /// Checks each lease revocation that a member applied at an index in `before + 1..=applied`.
+    /// The revocation must delete exactly the lease's keys, in one revision.
     pub fn check_keys(
         &self,
         facts: &mut Facts,
@@ -352,8 +364,12 @@ impl Leases {
         view: &View,
     ) -> Result<(), Violation> {
         for (index, lease) in self.ended_at.range(before + 1..=applied) {
-            let (after, _) = ledger.revisions_at(*index).expect("it was committed");
-            let (earlier, _) = ledger.revisions_at(*index - 1).expect("it was committed");
+            let (after, _) = ledger
+                .revisions_at(*index)
+                .expect("the revocation is committed");
+            let (earlier, _) = ledger
+                .revisions_at(*index - 1)
+                .expect("the entry before the revocation is committed");
             let at = |revision| {
                 let request = pb::RangeRequest {
                     revision,
@@ -362,7 +378,7 @@ impl Leases {
                 view.range(&request).ok()
             };
             let (Some(kvs_before), Some(kvs_after)) = (at(earlier), at(after)) else {
-                continue; // A compaction has taken it away.
+                continue; // The revision was compacted.
             };
             let expected = kvs_before.kvs.iter().filter(|kv| kv.lease != *lease);
             facts.expect("lease.keys", expected.clone().eq(&kvs_after.kvs), || {
@@ -381,7 +397,7 @@ impl Leases {
     }
 }
 
-/// How long a clock of this rate needs for some seconds.
+/// Returns the simulated nanoseconds in which a clock with this `rate` advances by `seconds`.
 fn true_duration_ns(seconds: i64, rate: u64) -> u64 {
     let exact = u128::from(seconds.unsigned_abs()) * u128::from(SECOND) * u128::from(RATE_NOMINAL);
     u64::try_from(exact / u128::from(rate)).unwrap_or(u64::MAX / 4)
@@ -442,7 +458,7 @@ mod tests {
         }
     }
 
-    /// Lease 7, granted and promised at second 1, renewed at second 2.
+    /// Returns a checker in which lease 7 was granted at 1 s and renewed at 2 s.
     fn renewed() -> (Leases, Ledger, Facts) {
         let (mut ledger, mut leases) = (Ledger::new(Model::new(1)), Leases::default());
         let mut facts = Facts::new();
@@ -488,7 +504,7 @@ mod tests {
             revoke(&mut ledger, 7);
             leases.follow(&mut Facts::new(), at_ns, &ledger).is_ok()
         };
-        // Three leaders lose the minute after their last note.
+        // Three leaders each lose the minute since their last lease checkpoint.
         assert!(ended(38 * MINUTE) && !ended(54 * MINUTE));
     }
 

@@ -1,5 +1,5 @@
-//! What members tell of leases: a client that asks is told of each that was there when it asked, and of none that was
-//! over by then.
+//! Checks responses to `LeaseLeases` and `LeaseTimeToLive`. A response includes every lease that
+//! existed throughout the request, and no lease that was gone before the request arrived.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_lease_queries::*;
 
-/// A member tells of some leases; of all that there are, or, asked about one, of that one if it knows it. `floor` is the
-/// last committed index when it was asked.
+/// Checks the lease IDs that a member reported, either for all leases or only for `queried_id`.
+/// `floor` is the last committed index when the request arrived.
 pub fn check_listed(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -25,7 +25,7 @@ pub fn check_listed(
 ) -> Result<(), Violation> {
     let (mut granted, mut revoked) = (BTreeSet::new(), BTreeSet::new());
     for index in floor + 1..=ledger.last() {
-        let committed = ledger.get(index).expect("an index of the ledger");
+        let committed = ledger.get(index).expect("the index is committed");
         match &committed.applied {
             Some((_, Ok(Response::LeaseGrant(new)))) => _ = granted.insert(new.id),
             Some((_, Ok(Response::LeaseRevoke(_)))) => revoked.extend(committed.revoked()),
@@ -58,7 +58,8 @@ pub fn check_listed(
     )
 }
 
-/// A member tells which keys a lease has: those that its store has with it.
+/// Checks that the keys in a `LeaseTimeToLive` response are exactly the keys attached to the lease
+/// in the member's store.
 pub fn check_attached(
     facts: &mut Facts,
     member: MemberId,
@@ -81,8 +82,12 @@ pub fn check_attached(
     })
 }
 
-/// A leader tells how long a lease still lasts, when a run has lasted for `elapsed_ns`. Leaders that are new, or stood still,
-/// may have given it more than its TTL, which was `granted` if the log is known to say so: an election timeout, and the time for which they stood still, by whatever clock.
+/// Checks that the TTLs in a `LeaseTimeToLive` response are plausible `elapsed_ns` into the run.
+/// `granted` is the TTL in the committed log, if known.
+///
+/// The remaining TTL may exceed the granted TTL. A new leader extends leases by an election
+/// timeout, and a paused leader extends them by the length of the pause, measured on a clock that
+/// may be fast.
 pub fn check_remaining_ttl(
     facts: &mut Facts,
     member: MemberId,
@@ -119,7 +124,7 @@ mod tests {
     use super::*;
     use crate::model::Model;
 
-    /// Leases 7 and 8 are granted by the entries 1 and 2, and 7 ends with the third.
+    /// Returns a ledger in which entries 1 and 2 grant leases 7 and 8, and entry 3 revokes lease 7.
     fn ledger() -> Ledger {
         let mut ledger = Ledger::new(Model::new(1));
         let grant = |id| pb::InternalRaftRequest {
@@ -194,13 +199,14 @@ mod tests {
             .is_ok()
         };
         assert!(check(3, None, &[8]));
-        assert!(!check(3, None, &[]), "8 was there");
-        assert!(!check(3, None, &[7, 8]), "7 was over");
-        // Asked after the first entry, each answer is one of some moment since.
+        assert!(!check(3, None, &[]), "lease 8 is missing");
+        assert!(!check(3, None, &[7, 8]), "lease 7 was already revoked");
+        // For a request that arrived after entry 1, later grants and revocations may or may not be
+        // visible.
         assert!(check(1, None, &[7]) && check(1, None, &[7, 8]) && check(1, None, &[]));
-        assert!(!check(2, None, &[7]), "8 was there");
+        assert!(!check(2, None, &[7]), "lease 8 is missing");
         assert!(check(3, Some(7), &[]) && check(3, Some(8), &[8]));
         assert!(!check(2, Some(8), &[]) && !check(3, Some(7), &[7]));
-        assert!(!check(0, None, &[9]), "it never was");
+        assert!(!check(0, None, &[9]), "lease 9 was never granted");
     }
 }

@@ -1,4 +1,5 @@
-//! The ledger: the committed log as the oracles know it, with what each entry did to the model.
+//! The committed Raft log, with the result of applying each entry to the reference model. The
+//! checkers use this ledger as their ground truth.
 
 use std::collections::BTreeMap;
 
@@ -7,38 +8,39 @@ use quorate_proto::{decode, etcdserverpb as pb};
 
 use crate::model::{Applied, Model};
 
-/// One committed entry.
+/// A committed entry and its effect on the reference model.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// The entry.
+    /// The Raft entry.
     pub entry: Entry,
-    /// Its request's id and result, if it is one.
+    /// The request ID and the model's result, or `None` if the entry holds no request.
     pub applied: Option<(u64, Applied)>,
-    /// The store's revision after it.
+    /// The store's revision after this entry.
     pub revision: i64,
-    /// The compact revision after it.
+    /// The compact revision after this entry.
     pub compacted: i64,
 }
 
 impl Committed {
-    /// The lease that this entry asks to end.
+    /// Returns the lease ID if this entry is a lease revocation request.
     pub fn revoked(&self) -> Option<i64> {
         let request = decode::<pb::InternalRaftRequest>(self.entry.payload()).ok()?;
         request.lease_revoke.map(|revoke| revoke.id)
     }
 }
 
-/// All of them, from index 1 on.
+/// All committed entries from index 1 onward, and the reference model built from them.
 #[derive(Debug)]
 pub struct Ledger {
     committed: Vec<Committed>,
     model: Model,
-    /// The indexes of the entries with a request id; more than one only if a proposal was repeated.
+    /// The log indexes of each request ID. An ID has several only if it was proposed more than
+    /// once.
     by_id: BTreeMap<u64, Vec<u64>>,
 }
 
 impl Ledger {
-    /// An empty one.
+    /// Creates an empty ledger that applies entries to `model`.
     pub fn new(model: Model) -> Self {
         Self {
             committed: Vec::new(),
@@ -47,23 +49,25 @@ impl Ledger {
         }
     }
 
-    /// The last committed index.
+    /// Returns the last committed index.
     pub fn last(&self) -> u64 {
         self.committed.len() as u64
     }
 
-    /// The entry at an index.
+    /// Returns the committed entry at `index`.
     pub fn get(&self, index: u64) -> Option<&Committed> {
         self.committed
             .get(usize::try_from(index.checked_sub(1)?).ok()?)
     }
 
-    /// The model after the last committed entry. It answers for every earlier revision, too.
+    /// Returns the model after the last committed entry. The model can also be read at every
+    /// earlier revision.
     pub fn model(&self) -> &Model {
         &self.model
     }
 
-    /// Revision and compact revision of the store that has applied everything up to an index.
+    /// Returns the revision and compact revision of a store at applied index `index`, or `None` if
+    /// that index is not committed.
     pub fn revisions_at(&self, index: u64) -> Option<(i64, i64)> {
         if index == 0 {
             return Some((1, -1));
@@ -72,12 +76,12 @@ impl Ledger {
             .map(|entry| (entry.revision, entry.compacted))
     }
 
-    /// Where the entries with a request id are.
+    /// Returns the indexes of the committed entries with this request ID.
     pub fn indexes_of(&self, id: u64) -> &[u64] {
         self.by_id.get(&id).map_or(&[], Vec::as_slice)
     }
 
-    /// Adds the next entry.
+    /// Appends the next committed entry and applies it to the model.
     pub fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last() + 1, "the ledger has no gaps");
         let applied = self.model.apply(&entry);

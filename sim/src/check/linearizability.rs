@@ -1,4 +1,5 @@
-//! Linearizability with revisions, white-box: the committed log is the order, so nothing has to be searched.
+//! White-box linearizability checker. The committed log defines the order of operations, so no
+//! search is needed.
 
 use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
@@ -10,7 +11,8 @@ use super::{Facts, Violation, auth, show};
 pub use crate::compat::check_linearizability::*;
 use crate::record::summary;
 
-/// Whether an error is what an entry did, rather than the news that nothing is known of it.
+/// Returns whether `error` is the result of applying an entry. Other errors, such as timeouts, say
+/// nothing about an entry's result.
 pub fn is_apply_error(error: &RequestError) -> bool {
     auth::is_auth_error(error)
         || matches!(
@@ -25,7 +27,8 @@ pub fn is_apply_error(error: &RequestError) -> bool {
         )
 }
 
-/// A proposal is answered. `floor` is the last committed index when it came.
+/// Checks the response to the write request `id` against the result of its log entry. `floor` is
+/// the last committed index when the request arrived.
 pub fn on_write(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -38,10 +41,12 @@ pub fn on_write(
     }
     let indexes = ledger.indexes_of(id);
     let applied = |index: &u64| {
-        let committed = ledger.get(*index).expect("an index of the ledger");
+        let committed = ledger
+            .get(*index)
+            .expect("indexes_of returns committed indexes");
         committed.applied.as_ref().map(|(_, applied)| applied)
     };
-    // An id that came back after a clock was set back names older entries, too.
+    // After a clock moves backward, a reused ID can also match older entries, so skip those.
     let fits = |index: &u64| *index > floor && applied(index) == Some(result);
     facts.expect("linearizable.write", indexes.iter().any(fits), || {
         let outcome = show::outcome(result);
@@ -64,35 +69,35 @@ pub fn on_write(
     })
 }
 
-/// What was read: a range, or with a transaction that changes nothing.
+/// A read request and the member's response.
 #[derive(Debug)]
 pub enum Reading<'a> {
-    /// Question and answer.
+    /// A range request and its response.
     Range(
         &'a pb::RangeRequest,
         &'a Result<pb::RangeResponse, RequestError>,
     ),
-    /// Likewise.
+    /// A read-only transaction and its response.
     Txn(
         &'a pb::TxnRequest,
         &'a Result<pb::TxnResponse, RequestError>,
     ),
 }
 
-/// What a range saw.
+/// A range request, its response, and the state of the store that served it.
 #[derive(Debug)]
 pub struct Read<'a> {
-    /// The question.
+    /// The client's request.
     pub request: &'a pb::RangeRequest,
-    /// The answer.
+    /// The member's response.
     pub result: &'a Result<pb::RangeResponse, RequestError>,
-    /// The store's revision when it was answered.
+    /// The store's revision when it served the read.
     pub revision: i64,
-    /// Its compact revision then.
+    /// The store's compact revision when it served the read.
     pub compacted: i64,
 }
 
-/// A range is answered that must see everything up to `floor_revision`.
+/// Checks a range response against the model. The read must reflect at least `floor_revision`.
 pub fn on_read(
     facts: &mut Facts,
     property: &'static str,
@@ -108,18 +113,19 @@ pub fn on_read(
     on_observed_read(facts, property, ledger, &observed, floor_revision)
 }
 
-/// What any read saw.
+/// A range request or read-only transaction, and the state of the store that served it.
 #[derive(Debug)]
 pub struct ObservedRead<'a> {
-    /// What was asked and answered.
+    /// The request and its response.
     pub reading: Reading<'a>,
-    /// The store's revision when it was answered.
+    /// The store's revision when it served the read.
     pub revision: i64,
-    /// Its compact revision then.
+    /// The store's compact revision when it served the read.
     pub compacted: i64,
 }
 
-/// A read is answered that must see everything up to `floor_revision`.
+/// Checks the response to a range request or read-only transaction against the model. The read must
+/// reflect at least `floor_revision`, and only committed data.
 pub fn on_observed_read(
     facts: &mut Facts,
     property: &'static str,
@@ -192,7 +198,7 @@ mod tests {
     use crate::check::state::everything;
     use crate::model::Model;
 
-    /// A ledger with one put, of request 9 at index 1.
+    /// Returns a ledger with one put, which has request ID 9 and index 1.
     fn ledger() -> Ledger {
         let mut ledger = Ledger::new(Model::new(1));
         let put = pb::PutRequest {
@@ -253,8 +259,8 @@ mod tests {
         assert!(check(&new, 2, 2));
         assert!(check(&old, 1, 1));
         assert!(!check(&old, 1, 2), "stale");
-        assert!(!check(&new, 3, 2), "from the future");
-        assert!(!check(&old, 2, 2), "not what was there");
+        assert!(!check(&new, 3, 2), "uncommitted revision");
+        assert!(!check(&old, 2, 2), "wrong data for the revision");
     }
 
     #[test]
@@ -285,6 +291,6 @@ mod tests {
         };
         assert!(check(&new, 2, 2));
         assert!(!check(&old, 1, 2), "stale");
-        assert!(!check(&old, 2, 2), "not what was there");
+        assert!(!check(&old, 2, 2), "wrong data for the revision");
     }
 }

@@ -1,8 +1,9 @@
-//! Locks and elections: by revision, at most one client is in, and one that comes in has its key.
+//! Checks mutual exclusion for locks and elections, in revision order.
 //!
-//! A client's belief that it is inside may outlive its lease; that is in the nature of leases. What must hold is about
-//! revisions: at the revision at which a client came in, its own key existed and nothing older stood beside it, and the
-//! one that was in before had gone.
+//! A client may still believe that it holds a lock after its lease has expired, which is inherent
+//! in leases. The guarantee is therefore stated in revisions. At the revision at which a client
+//! acquires the lock, its own key exists, no older key has the same prefix, and the previous
+//! holder's key is gone.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +14,28 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_lock::*;
 use crate::model::in_range;
 
-/// A client came in, or was found to be in.
+/// An observation that a client has acquired a lock or won an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockAcquisition {
-    /// What it is, for the counts.
+    /// The name of the statistics counter for this event, such as "lock taken".
     pub kind: &'static str,
-    /// The lock or office: what its keys begin with. Its last byte is not the largest.
+    /// The key prefix of the lock or election. Its last byte must not be `0xff`.
     pub prefix: Bytes,
-    /// The key of the one that is in.
+    /// The holder's key.
     pub key: Bytes,
-    /// That key's create revision.
+    /// The create revision of the holder's key.
     pub created: i64,
-    /// The revision of the answer that let it in.
+    /// The revision of the response that showed the client to be the holder.
     pub revision: i64,
 }
 
-/// The one that came in last, by prefix.
+/// The most recent holder of each lock or election, keyed by prefix.
 #[derive(Debug, Default)]
 pub struct Locks(BTreeMap<Bytes, (u64, LockAcquisition)>);
 
 impl Locks {
-    /// A client comes in.
+    /// Checks that `client` was the only holder when it acquired the lock, and records it as the
+    /// holder.
     pub fn on_acquired(
         &mut self,
         facts: &mut Facts,
@@ -78,7 +80,8 @@ impl Locks {
         if let Some((earlier_client, earlier)) = self.0.get(&acquisition.prefix)
             && (&earlier.key, earlier.created) != (&acquisition.key, acquisition.created)
         {
-            // Answers are not heard in the order of their revisions: the one that was in first must be gone.
+            // Responses can arrive out of revision order, so sort the two holders by revision. The
+            // earlier holder's key must be gone.
             let (first, second) = if earlier.revision <= acquisition.revision {
                 (earlier, acquisition)
             } else {
@@ -120,7 +123,8 @@ mod tests {
     use super::*;
     use crate::model::Model;
 
-    /// Revision 2: lock/a, 3: lock/b, 4: lock/a is gone.
+    /// Returns a ledger that puts `lock/a` at revision 2, puts `lock/b` at 3, and deletes `lock/a`
+    /// at 4.
     fn ledger() -> Ledger {
         let mut ledger = Ledger::new(Model::new(1));
         let put = |key: &'static str| pb::InternalRaftRequest {

@@ -1,4 +1,5 @@
-//! Members: their set is a function of the applied index, and so is what makes a quorum.
+//! Derives the cluster membership and its quorums from the committed log, and checks that each
+//! member's list matches it at the applied index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,22 +11,22 @@ use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 use super::{Facts, Violation, show};
 pub use crate::compat::check_members::*;
 
-/// The members after an entry.
+/// The cluster membership at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Those that vote.
+    /// The voting members.
     pub voters: BTreeSet<MemberId>,
-    /// Those that only learn.
+    /// The non-voting members.
     pub learners: BTreeSet<MemberId>,
     removed: BTreeSet<MemberId>,
 }
 
-/// The members after each entry that changed them.
+/// The cluster membership after each log entry that changed it.
 #[derive(Debug)]
 pub struct MembershipHistory(BTreeMap<u64, Members>);
 
 impl Members {
-    /// These members.
+    /// Creates a membership with these voters and learners, and no removed members.
     pub fn new(voters: BTreeSet<MemberId>, learners: BTreeSet<MemberId>) -> Self {
         Self {
             voters,
@@ -34,8 +35,8 @@ impl Members {
         }
     }
 
-    /// What an entry makes of them; `None` if it changes nothing: a present member is not added again, a removed one
-    /// never comes back.
+    /// Returns the membership after `change`, or `None` if the change has no effect. Adding an
+    /// existing member or a removed member has no effect.
     fn after_change(&self, change: &ConfChange) -> Option<Self> {
         let member = MemberId(change.node_id);
         let mut after = self.clone();
@@ -58,7 +59,7 @@ impl Members {
         changes.then_some(after)
     }
 
-    /// Whether more than half of the voters are among those.
+    /// Returns whether `holds` is true for a majority of the voters.
     pub fn have_quorum(&self, holds: impl Fn(MemberId) -> bool) -> bool {
         2 * self.voters.iter().filter(|voter| holds(**voter)).count() > self.voters.len()
     }
@@ -73,7 +74,7 @@ impl fmt::Display for Members {
 }
 
 impl MembershipHistory {
-    /// That of a cluster which these voters found.
+    /// Creates the history of a cluster whose initial members are `voters`.
     pub fn new(voters: &[MemberId]) -> Self {
         let initial = Members {
             voters: voters.iter().copied().collect(),
@@ -82,44 +83,50 @@ impl MembershipHistory {
         Self(BTreeMap::from([(0, initial)]))
     }
 
-    /// The next entry is committed. Whether it changes voters or learners.
+    /// Applies the next committed entry. Returns whether it changed the voters or learners.
     pub fn push(&mut self, entry: &Entry) -> bool {
         if entry.kind() != Ok(EntryType::EntryConfChange) {
             return false;
         }
         let data = entry.data.clone().unwrap_or_default();
-        let change = ConfChange::decode(data).expect("a conf change that was committed");
+        let change = ConfChange::decode(data).expect("a committed conf change is decodable");
         let after = self.last().after_change(&change);
         let changes = after.is_some();
         self.0.extend(after.map(|after| (entry.index, after)));
         changes
     }
 
-    /// How often they have changed.
+    /// Returns the number of membership changes so far.
     pub fn changes(&self) -> usize {
         self.0.len() - 1
     }
 
-    /// The members now.
+    /// Returns the current membership.
     pub fn last(&self) -> &Members {
-        let (_, last) = self.0.last_key_value().expect("the founders");
+        let (_, last) = self
+            .0
+            .last_key_value()
+            .expect("index 0 holds the initial members");
         last
     }
 
-    /// Those after an entry.
+    /// Returns the membership after the entry at `index`.
     pub fn at(&self, index: u64) -> &Members {
         let found = self.0.range(..=index).next_back();
-        found.expect("the founders").1
+        found.expect("index 0 holds the initial members").1
     }
 
-    /// Those after an entry, and all that came later.
+    /// Returns the membership after the entry at `index`, followed by every later membership.
     pub fn since(&self, index: u64) -> impl Iterator<Item = &Members> {
         let later = self.0.range(index + 1..).map(|(_, members)| members);
         std::iter::once(self.at(index)).chain(later)
     }
 
-    /// Those that a member knows after an entry. The founding entries add one founder each, by id: one that joins later
-    /// hears them from the leader, and may stop in the middle.
+    /// Returns the membership that a member should report at applied index `applied`.
+    ///
+    /// The bootstrap entries add the initial members one at a time, in ID order. A member that
+    /// joins later receives these entries from the leader, so it may have applied only some of
+    /// them.
     pub fn known_at(&self, applied: u64) -> Members {
         let initial = &self.at(0).voters;
         let applied_count = usize::try_from(applied).unwrap_or(usize::MAX);
@@ -132,7 +139,7 @@ impl MembershipHistory {
         }
     }
 
-    /// What a member that has applied everything up to `applied` takes for the members.
+    /// Checks the member list that `member` reports at applied index `applied`.
     pub fn check(
         &self,
         facts: &mut Facts,

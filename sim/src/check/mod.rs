@@ -1,7 +1,8 @@
-//! The oracles: one file a property, each with a count of the facts that it compared.
+//! Invariant checkers (test oracles), one module per group of properties.
 //!
-//! They see everything (the committed log, the disks, the clock) and change nothing. A count of zero over a whole set
-//! of runs means that a checker looked at nothing, which is as bad as a violation.
+//! Checkers can read everything (the committed log, the disks and the simulated clock) but change
+//! nothing. [`Facts`] counts how often each property was checked. A count of zero over a whole set
+//! of runs means that a checker never ran, which is as serious as a violation.
 
 pub mod addresses;
 pub mod auth;
@@ -41,16 +42,16 @@ use std::fmt;
 pub use crate::compat::check::*;
 pub use properties::{PROPERTIES, Property};
 
-/// A property that does not hold.
+/// A failed check of a property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its name, as in [`PROPERTIES`].
+    /// The property's ID, as listed in [`PROPERTIES`].
     pub property: &'static str,
-    /// What was seen.
+    /// The observation that violates the property.
     pub detail: String,
 }
 
-/// Facts compared so far, by property: a count for each row of [`PROPERTIES`].
+/// Counts how often each property in [`PROPERTIES`] was checked. One evaluated check is a "fact".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts([u64; PROPERTIES.len()]);
 
@@ -61,7 +62,7 @@ impl Default for Facts {
 }
 
 impl Violation {
-    /// A violation of a property.
+    /// Creates a violation of the property with the given ID.
     pub fn new(property: &'static str, detail: impl Into<String>) -> Self {
         Self {
             property,
@@ -69,7 +70,8 @@ impl Violation {
         }
     }
 
-    /// Says first what it comes to. Failures are told apart by their first words.
+    /// Prefixes the message with `summary`. Failures are grouped by the first words of their
+    /// message.
     pub(crate) fn with_summary(self, summary: &str) -> Self {
         Self::new(self.property, format!("{summary}: {}", self.detail))
     }
@@ -87,12 +89,13 @@ impl fmt::Display for Violation {
 }
 
 impl Facts {
-    /// No facts, of every property.
+    /// Creates counters that are all zero.
     pub fn new() -> Self {
         Self([0; PROPERTIES.len()])
     }
 
-    /// Compares one fact.
+    /// Counts one check of `property`, and returns a violation with the message `detail` unless
+    /// `holds` is true.
     #[inline]
     pub fn expect(
         &mut self,
@@ -108,13 +111,13 @@ impl Facts {
         }
     }
 
-    /// Counts by property.
+    /// Returns each property's ID and the number of times that it was checked.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let names = PROPERTIES.iter().map(|(name, _)| *name);
         names.zip(self.0.iter().copied())
     }
 
-    /// Adds the facts of another run.
+    /// Adds the counts from another run.
     pub fn add(&mut self, other: &Self) {
         for (count, others) in self.0.iter_mut().zip(other.0) {
             *count += others;
@@ -125,7 +128,7 @@ impl Facts {
 #[cfg(feature = "museum")]
 use keep_going::tolerate_violation;
 
-/// Whether a run goes on although a property does not hold.
+/// Without the `museum` feature, every violation ends the run.
 #[cfg(not(feature = "museum"))]
 const fn tolerate_violation(_: &str) -> bool {
     false

@@ -1,14 +1,15 @@
-//! Promotion: a learner is made a voter only when it has nearly all of the log, as etcd has it: nine tenths of what the
-//! leader has. Before that it would count for a quorum and could not help it.
+//! Checks that a learner is promoted only after it has 90% of the leader's log, as in etcd. A voter
+//! that is further behind would count toward the quorum size without being able to help commit.
 
 use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
 
-/// Of the leader's log, in hundredths.
+/// The percentage of the leader's log that a learner needs before promotion.
 const READY_PERCENT: u64 = 90;
 
-/// A leader has accepted a promotion. `own` is what its disk held at least, `reached` what the learner's disk ever held.
+/// Checks a promotion that `leader` has accepted. `leader_index` is a lower bound on the leader's
+/// synced index, and `learner_index` is the highest index that the learner has ever synced.
 pub fn check_accepted(
     facts: &mut Facts,
     leader: MemberId,

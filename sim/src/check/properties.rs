@@ -394,7 +394,7 @@ mod tests {
         let is_capitalized = |text: &str| text.starts_with(|first: char| first.is_uppercase());
         let mut names = BTreeSet::new();
         for (id, description) in PROPERTIES {
-            let name = Property::find(id).expect("a listed property").anomaly();
+            let name = Property::find(id).unwrap().anomaly();
             assert!(is_capitalized(name) && !name.ends_with('.'), "{id}: {name}");
             assert!(names.insert(name), "{id}: another property is also {name}");
             let is_sentence = is_capitalized(description)

@@ -1,14 +1,16 @@
-//! Where a property stands in the table. Facts are counted by the million, and the names of their properties are constants:
-//! so the compiler can do most of the search.
+//! Compile-time perfect hash from a property ID to its row in the property table.
+//!
+//! A run counts millions of checks. Property IDs are constants, so the compiler can evaluate most
+//! of each lookup.
 
 use super::PROPERTIES;
 
-/// Places of the table below; a power of two.
+/// The size of the hash table. Must be a power of two.
 const SLOTS: usize = 1 << 12;
-/// A place without a property.
+/// Marks an unused slot of the hash table.
 const EMPTY: u8 = u8::MAX;
 
-/// The first factor by which each property has a place of its own.
+/// The first multiplier that hashes all property IDs without a collision.
 const FACTOR: u64 = {
     let mut factor = 0x9e37_79b9_7f4a_7c15;
     while build_table(factor).is_none() {
@@ -16,9 +18,9 @@ const FACTOR: u64 = {
     }
     factor
 };
-static ROWS: [u8; SLOTS] = build_table(FACTOR).expect("it was chosen so");
+static ROWS: [u8; SLOTS] = build_table(FACTOR).expect("FACTOR was chosen to avoid collisions");
 
-/// The row of a property in [`PROPERTIES`].
+/// Returns the index of `property` in [`PROPERTIES`].
 #[inline]
 pub(super) fn row_of(property: &str) -> usize {
     let row = usize::from(ROWS[slot_of(property, FACTOR)]);
@@ -26,7 +28,8 @@ pub(super) fn row_of(property: &str) -> usize {
     row
 }
 
-/// The rows of all properties; `None` if two of them have one place.
+/// Builds the table from hash slot to property row. Returns `None` if two IDs collide under
+/// `factor`.
 const fn build_table(factor: u64) -> Option<[u8; SLOTS]> {
     let mut rows = [EMPTY; SLOTS];
     let mut row = 0;
@@ -41,12 +44,16 @@ const fn build_table(factor: u64) -> Option<[u8; SLOTS]> {
     Some(rows)
 }
 
-/// By the beginning, the end and the length of a name.
+/// Hashes a property ID from its first 8 bytes, its last 8 bytes and its length.
 #[inline]
 const fn slot_of(name: &str, factor: u64) -> usize {
     let name = name.as_bytes();
-    let first = name.first_chunk().expect("no name is so short");
-    let last = name.last_chunk().expect("no name is so short");
+    let first = name
+        .first_chunk()
+        .expect("a property ID has at least 8 bytes");
+    let last = name
+        .last_chunk()
+        .expect("a property ID has at least 8 bytes");
     let ends = u64::from_le_bytes(*first).wrapping_mul(factor) ^ u64::from_le_bytes(*last);
     let mixed = (ends ^ name.len() as u64).wrapping_mul(factor);
     (mixed >> (u64::BITS - SLOTS.trailing_zeros())) as usize

@@ -1,5 +1,7 @@
-//! Purging: purged <= snapshot <= applied. What is thrown away of a log is in the image beside it, the log never speaks of an
-//! image that is not there, and an image holds only what was applied.
+//! Checks log compaction: purged index <= checkpoint index <= applied index.
+//!
+//! A checkpoint covers every purged entry, the WAL never refers to a checkpoint that is not on
+//! disk, and a checkpoint contains only applied entries.
 
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
@@ -8,22 +10,22 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_purging::*;
 use crate::member_map::MemberMap;
 
-/// The index of the image on each member's disk.
+/// The index of the checkpoint on each member's disk.
 #[derive(Debug, Default)]
 pub struct CheckpointIndexes(MemberMap<u64>);
 
 impl CheckpointIndexes {
-    /// The index of the image that a member relies on.
+    /// Returns the index of the member's checkpoint, or 0 if it has none.
     pub(crate) fn index_of(&self, member: MemberId) -> u64 {
         self.0.get(&member).copied().unwrap_or(0)
     }
 
-    /// An image is in its place: a new one, or the one that a member begins with.
+    /// Records the checkpoint that a member has written, installed or loaded at startup.
     pub fn on_checkpoint(&mut self, member: MemberId, index: u64) {
         self.0.insert(member, index);
     }
 
-    /// A member that has applied everything up to `applied` has this image.
+    /// Checks that a member's checkpoint is not ahead of its applied index.
     pub fn check_applied(
         &self,
         facts: &mut Facts,
@@ -40,7 +42,7 @@ impl CheckpointIndexes {
         })
     }
 
-    /// A member wants an image of its state written.
+    /// Checks that a member requests a checkpoint only at an index that it has applied.
     pub fn check_requested(
         facts: &mut Facts,
         member: MemberId,
@@ -56,7 +58,7 @@ impl CheckpointIndexes {
         })
     }
 
-    /// A member wants something written.
+    /// Checks that the checkpoint on disk covers the snapshot record and the purge in a WAL write.
     pub fn check_write(
         &self,
         facts: &mut Facts,
@@ -64,7 +66,7 @@ impl CheckpointIndexes {
         write: &Write,
     ) -> Result<(), Violation> {
         let checkpoint_index = match &write.install {
-            Some(install) => install.index().0, // It is put in its place first.
+            Some(install) => install.index().0, // A snapshot in the same write is installed first.
             None => self.index_of(member),
         };
         if let Some(record) = &write.snapshot {
@@ -83,7 +85,8 @@ impl CheckpointIndexes {
         }
     }
 
-    /// What stands before an index goes from a member's log.
+    /// Checks that the member's checkpoint covers all entries below `before`, which it is about to
+    /// purge.
     pub fn check_purge(
         &self,
         facts: &mut Facts,
@@ -94,8 +97,9 @@ impl CheckpointIndexes {
     }
 }
 
-/// A member was to purge its log before an index, and has removed so many files. Those that are left begin with these
-/// indexes: the first one must hold something that is still needed.
+/// Checks the WAL after a purge of the entries below `before` deleted `removed` segments.
+/// `segment_starts` holds the first index of each remaining segment. The oldest of them must still
+/// be needed, and no needed entry may be gone.
 pub fn check_purged(
     facts: &mut Facts,
     member: MemberId,

@@ -1,7 +1,8 @@
-//! Quotas: a member without room for a request refuses it, and one with room does not say that it has none.
+//! Checks quota enforcement: a member rejects a write for lack of space if, and only if, the write
+//! would exceed its quota.
 //!
-//! What a request takes, and what a database holds at least, are counted here by themselves, so that a member that
-//! counts wrongly is seen as well as one that does not ask.
+//! The checker computes the cost of a request and a lower bound on the database size independently
+//! of the core. It therefore detects wrong accounting as well as a skipped quota check.
 
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
@@ -10,23 +11,23 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_quota::*;
 
-/// What etcd counts for a put beside its key and its value.
+/// The overhead that etcd charges for a put, in addition to its key and value.
 const PUT_BYTES: u64 = 256;
-/// What it counts for a lease.
+/// The cost that etcd charges for a lease grant.
 const LEASE_BYTES: u64 = 64;
 
-/// How much a member's database may hold, and how much there was of it.
+/// A member's quota and its database size while it handled a request.
 #[derive(Clone, Copy, Debug)]
 pub struct QuotaUsage {
-    /// The quota.
+    /// The member's database quota.
     pub quota_bytes: u64,
-    /// What the database held when the request came to the member.
+    /// The database size when the request arrived at the member.
     pub came_bytes: u64,
-    /// What it held at least when the member applied the request, where that is known.
+    /// A lower bound on the database size when the member applied the request, if known.
     pub applied_bytes: Option<u64>,
 }
 
-/// A request was answered with success.
+/// Checks that a successful request fit within the quota, both on arrival and when it was applied.
 pub fn check_success(
     facts: &mut Facts,
     member: MemberId,
@@ -55,8 +56,8 @@ pub fn check_success(
     }
 }
 
-/// A member says that there is no space for a request that was done; its database held no more than `peak_bytes` when it
-/// applied that.
+/// Checks that an applied request that returned a no-space error could have exceeded the quota.
+/// `peak_bytes` is an upper bound on the database size when the member applied it.
 pub fn check_no_space(
     facts: &mut Facts,
     member: MemberId,
@@ -75,7 +76,8 @@ pub fn check_no_space(
     })
 }
 
-/// The size that a member goes by is no less than that of an empty database and the keys and values that it holds.
+/// Checks that a member's reported database size is at least that of an empty database plus its
+/// keys and values.
 pub fn check_size(
     facts: &mut Facts,
     member: MemberId,
@@ -93,7 +95,8 @@ pub fn check_size(
     })
 }
 
-/// What a request takes, as etcd counts it: of a transaction the list that takes more.
+/// Returns the quota cost of a request, as etcd computes it. A transaction costs as much as its
+/// more expensive branch.
 pub fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
     let put = request.put.as_ref().map_or(0, cost_of_put);
     let txn = request.txn.as_ref().map_or(0, cost_of_txn);
@@ -150,7 +153,7 @@ mod tests {
             let result = check_success(&mut facts, MemberId(1), &request(put(b"v")), usage);
             result.map_err(|violation| violation.property)
         };
-        // It takes 258 bytes.
+        // The put costs 258 bytes.
         assert_eq!(check(741, None), Ok(()));
         assert_eq!(check(741, Some(741)), Ok(()));
         assert_eq!(check(742, None), Err("quota.refused"));
@@ -183,7 +186,7 @@ mod tests {
         let (write, empty) = (request(put(b"v")), pb::InternalRaftRequest::default());
         assert!(check(742, &write));
         assert!(!check(741, &write));
-        assert!(!check(5000, &empty), "nothing needs no space");
+        assert!(!check(5000, &empty), "an empty request needs no space");
     }
 
     #[test]

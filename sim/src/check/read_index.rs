@@ -1,10 +1,12 @@
-//! Confirmation: a leader that answers a linearizable read or renews a lease has heard from a quorum after it was
-//! asked.
+//! Checks the ReadIndex protocol: a linearizable read or lease renewal is served only after a
+//! quorum has confirmed the leader since the request arrived.
 //!
-//! Whatever came of the answer is judged elsewhere; but an old leader that answers by itself mostly happens to be
-//! right. Here it is judged by the clock that no member has. A leader that was asked itself must have got answers to
-//! its heartbeats that were sent after the request came. Whichever member was asked, a quorum that had elected a newer
-//! leader before would have told the old one so, instead of confirming it.
+//! Other checkers verify the response itself, but a deposed leader that skips the confirmation
+//! usually returns the right data by luck. This checker uses the simulator's global clock instead.
+//! A leader that received the request directly needs heartbeat responses that were sent after the
+//! request arrived. On any member, the response must not come from a term that was already
+//! superseded, because a quorum that had elected a newer leader would not have confirmed the old
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,24 +19,26 @@ pub use crate::compat::check_read_index::*;
 
 const ANY_REQUEST: &str = "a linearizable read or lease renewal";
 
-/// Which member has answered which leader's heartbeats, and when.
+/// Tracks the heartbeat responses that each leader has received.
 #[derive(Debug, Default)]
 pub struct Confirmations {
-    /// By leader and follower: the term, and when the newest answer that has arrived was sent.
+    /// The term and send time (ns) of the newest delivered heartbeat response, keyed by (leader,
+    /// follower).
     heartbeat_acks: BTreeMap<(MemberId, MemberId), (u64, u64)>,
-    /// Members that have sent a heartbeat for a read.
+    /// The members that have sent a ReadIndex heartbeat.
     read_index_senders: BTreeSet<MemberId>,
 }
 
 impl Confirmations {
-    /// A message leaves.
+    /// Records the sender if `message` is a ReadIndex heartbeat.
     pub(crate) fn on_send(&mut self, message: &Message) {
         if message.kind() == Ok(MessageType::MsgHeartbeat) && !message.context.is_empty() {
             self.read_index_senders.insert(MemberId(message.from));
         }
     }
 
-    /// A message arrives that was sent at this time.
+    /// Records the delivery of `message`, which was sent at `sent_ns`, if it is a heartbeat
+    /// response.
     pub fn on_delivery(&mut self, message: &Message, sent_ns: u64) {
         if message.kind() == Ok(MessageType::MsgHeartbeatResp) {
             let key = (MemberId(message.to), MemberId(message.from));
@@ -43,7 +47,8 @@ impl Confirmations {
         }
     }
 
-    /// A leader answers in the term in which it led when the request came.
+    /// Checks that a quorum has confirmed `leader` since a request arrived at `arrived_ns`. `term`
+    /// is the term in which it was leader at that time.
     pub fn check(
         &self,
         facts: &mut Facts,
@@ -69,7 +74,8 @@ impl Confirmations {
             let ack = self.heartbeat_acks.get(&(leader, member));
             member == leader || ack.is_some_and(|ack| *ack >= (term, arrived_ns))
         };
-        // The members may have changed since: then a quorum of those of before may have confirmed it.
+        // The membership may have changed in the meantime, so accept a quorum of any past
+        // configuration.
         let is_confirmed = history
             .since(0)
             .any(|members| members.have_quorum(confirms));
@@ -87,7 +93,8 @@ impl Confirmations {
     }
 }
 
-/// A member that is in this term answers what came when `led` was the newest term that had a leader.
+/// Checks that a member does not serve a request in a superseded term. `newest_leader_term` is the
+/// highest term that had a leader when the request arrived.
 pub fn check_not_deposed(
     facts: &mut Facts,
     member: MemberId,
@@ -97,7 +104,7 @@ pub fn check_not_deposed(
     check_term(facts, member, ANY_REQUEST, term, (newest_leader_term, None))
 }
 
-/// Like [`check_answer`], but names the kind of request and the leader of term `led` in the message.
+/// Like [`check_not_deposed`], but names the kind of request and the newer leader in the message.
 pub(crate) fn check_term(
     facts: &mut Facts,
     member: MemberId,
@@ -148,7 +155,7 @@ mod tests {
         let early = check(&confirmations, 5, 101).unwrap_err();
         assert_eq!(early.property, "raft.confirmed");
         check(&confirmations, 6, 90).unwrap_err();
-        // What was sent earlier and comes later takes nothing back.
+        // A delayed response from an older term does not replace the newer confirmation.
         response.term = 4;
         confirmations.on_delivery(&response, 200);
         check(&confirmations, 5, 90).unwrap();

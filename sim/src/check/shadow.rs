@@ -1,7 +1,9 @@
-//! What each member's log holds, as the oracles follow it from outside: in its memory, and on its disk.
+//! Shadow copies of each member's in-memory and durable Raft log, which the checkers rebuild from
+//! its WAL writes.
 //!
-//! A write enters the memory's log when the node emits it and the disk's when the driver reports it as durable. A
-//! snapshot that starts the log anew stands for the committed entries up to it: the log holds those from then on.
+//! A write enters the in-memory copy when the node emits it, and the durable copy when the driver
+//! reports it as synced. Installing a snapshot replaces a copy with the committed entries that the
+//! snapshot covers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,55 +11,57 @@ use quorate_core::boundary::Write;
 use quorate_core::types::WriteNumber;
 use quorate_proto::raftpb::{Entry, HardState};
 
-/// A log from index 1 on.
+/// A complete Raft log, starting at index 1.
 #[derive(Clone, Debug, Default)]
 pub struct ShadowLog(Vec<Entry>);
 
-/// One member's log.
+/// The checkers' copy of one member's Raft log and hard state.
 #[derive(Clone, Debug, Default)]
 pub struct Shadow {
-    /// As the node has it.
+    /// The log as the node holds it in memory, including unsynced entries.
     pub memory: ShadowLog,
-    /// As the disk has it.
+    /// The log as it is synced to disk.
     pub durable: ShadowLog,
-    /// The hard state on the disk.
+    /// The term, vote and commit index that are synced to disk.
     pub hard_state: HardState,
-    /// For each term: how far the log on the disk reached while that was its term. One sync may cover a write and the
-    /// one that takes its entries back in a later term; what the first allowed to say may still be said, as if it had
-    /// been on its way for long.
+    /// The highest durable log index during each term.
+    ///
+    /// One fsync can cover both an append and a later term's truncation of it. The member may still
+    /// acknowledge that append, because the effect is the same as a delayed message.
     max_index_by_term: BTreeMap<u64, u64>,
-    /// Durable writes whose first entry takes back what the terms before theirs may have put there.
+    /// The durable writes that raised the term and may have truncated entries from earlier terms.
     truncations: Vec<Truncation>,
-    /// Writes that are not durable yet, with the entries that a snapshot stands for.
+    /// The writes that are not yet durable, each with the entries covered by the snapshot that it
+    /// installs, if any.
     pending: VecDeque<(Write, Option<Vec<Entry>>)>,
-    /// The last write that was emitted.
+    /// The sequence number of the last write that the node emitted.
     pub write_last: WriteNumber,
 }
 
-/// One write that raised the term and took entries back: what was acknowledged in the terms between, from the first index
-/// on, may never have stood in any write of its own.
+/// A write that raised the term and overwrote the log from `first_index` onward. Entries in that
+/// range that were acknowledged in the terms `old_term..new_term` may never have been written.
 #[derive(Clone, Copy, Debug)]
 struct Truncation {
-    /// The term on the disk before.
+    /// The durable term before the write.
     old_term: u64,
-    /// The term after.
+    /// The durable term after the write.
     new_term: u64,
-    /// The first index.
+    /// The index of the write's first entry.
     first_index: u64,
 }
 
 impl ShadowLog {
-    /// The last index.
+    /// Returns the last index, or 0 if the log is empty.
     pub fn last(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// The entry at an index.
+    /// Returns the entry at `index`.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.0.get(usize::try_from(index.checked_sub(1)?).ok()?)
     }
 
-    /// The term of the entry at an index; 0 before the first.
+    /// Returns the term of the entry at `index`. Index 0 has term 0.
     pub fn term(&self, index: u64) -> Option<u64> {
         if index == 0 {
             return Some(0);
@@ -65,7 +69,8 @@ impl ShadowLog {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Puts entries at their places; what stood at or after the first one is gone. `false` if there is a gap.
+    /// Appends `entries`, first truncating the log at the index of the first one. Returns `false`
+    /// if this would leave a gap.
     pub fn append(&mut self, entries: &[Entry]) -> bool {
         let Some(first) = entries.first() else {
             return true;
@@ -83,20 +88,21 @@ impl ShadowLog {
         true
     }
 
-    /// Starts anew with these entries, from index 1 on.
+    /// Replaces the whole log with `entries`, which must start at index 1.
     pub fn replace(&mut self, entries: Vec<Entry>) {
         self.0 = entries;
     }
 
-    /// The entries up to an index.
+    /// Returns a copy of the entries up to and including index `last`.
     pub fn up_to(&self, last: u64) -> Vec<Entry> {
         self.0[..last as usize].to_vec()
     }
 }
 
 impl Shadow {
-    /// The node wants this written; `restored` is what the log holds before it, if it starts the log anew. `false` if
-    /// it leaves a gap.
+    /// Records a write that the node has emitted. If the write installs a snapshot, `restored`
+    /// holds the entries that the snapshot covers. Returns `false` if the write leaves a gap in the
+    /// log.
     pub fn emit(&mut self, write: &Write, restored: Option<Vec<Entry>>) -> bool {
         self.write_last = write.number;
         if let Some(entries) = &restored {
@@ -106,14 +112,14 @@ impl Shadow {
         self.memory.append(&write.entries)
     }
 
-    /// Whether a term or a vote is on its way to the disk.
+    /// Returns whether a term or vote has been emitted but is not yet durable.
     pub(crate) fn has_pending_hard_state(&self) -> bool {
         self.pending
             .iter()
             .any(|(write, _)| write.hard_state.is_some())
     }
 
-    /// Everything up to this write is on the disk.
+    /// Marks all writes up to and including `number` as durable.
     pub fn written(&mut self, number: WriteNumber) {
         while let Some((write, restored)) = self
             .pending
@@ -144,16 +150,16 @@ impl Shadow {
         }
     }
 
-    /// Whether the disk held the log up to an index when a message of this term said so.
+    /// Returns whether the log was durable enough for the member to acknowledge `index` in `term`.
     pub fn has_reached(&self, term: u64, index: u64) -> bool {
         if term == self.hard_state.term {
             return self.durable.last() >= index;
         }
         let is_past = term < self.hard_state.term;
         let reached = self.max_index_by_term.get(&term).copied().unwrap_or(0);
-        // One write may hold what a later leader made of the log, and the acknowledgement of what that took back. Only what
-        // came and went between two writes may be missing: the term must have been passed within that one write, and the
-        // index be one that it took back.
+        // A newer leader can truncate entries before they are ever written, while their
+        // acknowledgment is still queued. Accept that only if a single write both moved past `term`
+        // and overwrote `index`.
         let was_truncated =
             |it: &Truncation| (it.old_term..it.new_term).contains(&term) && it.first_index <= index;
         is_past
@@ -161,7 +167,8 @@ impl Shadow {
                 || self.truncations.iter().any(was_truncated))
     }
 
-    /// The member starts anew from what its disk holds: the entries that its checkpoint stands for, and those after.
+    /// Resets both copies to the recovered state after a restart. `restored` holds the entries that
+    /// the checkpoint covers, and `entries` holds the rest of the log.
     pub fn restart(&mut self, restored: Vec<Entry>, entries: &[Entry], hard_state: HardState) {
         self.durable.replace(restored);
         self.durable.append(entries);
@@ -212,7 +219,8 @@ mod tests {
         assert!(!shadow.emit(&write(4, &[(5, 3)]), None), "a gap");
     }
 
-    /// A log of three entries of term 1, and what came in term 2, in one sync.
+    /// Returns a shadow in which one fsync covered three entries of term 1 and then the write
+    /// `second` in term 2.
     fn in_one_sync(second: &[(u64, u64)]) -> Shadow {
         let mut shadow = Shadow::default();
         for (number, term, entries) in [(1, 1, &[(1, 1), (2, 1), (3, 1)][..]), (2, 2, second)] {
@@ -228,7 +236,7 @@ mod tests {
                 None
             ));
         }
-        assert!(!shadow.has_reached(1, 3), "not yet");
+        assert!(!shadow.has_reached(1, 3), "not synced yet");
         shadow.written(WriteNumber(2));
         shadow
     }
@@ -238,7 +246,7 @@ mod tests {
         let shadow = in_one_sync(&[(2, 2)]);
         assert!(shadow.has_reached(1, 3));
         assert!(shadow.has_reached(2, 2) && !shadow.has_reached(2, 3));
-        assert!(!shadow.has_reached(3, 1), "a term that is not on the disk");
+        assert!(!shadow.has_reached(3, 1), "term 3 is not durable");
     }
 
     #[test]
@@ -251,19 +259,22 @@ mod tests {
             }),
             ..write(number, entries)
         };
-        // Entries 2..=4 of term 1 came, and were taken back by term 3, before the second write.
+        // Entries 2..=4 arrived in term 1, and term 3 truncated them before the second write.
         assert!(shadow.emit(&write(1, 1, &[(1, 1)]), None));
         assert!(shadow.emit(&write(2, 3, &[(2, 3)]), None));
         shadow.written(WriteNumber(2));
         assert!(shadow.has_reached(1, 4) && shadow.has_reached(2, 3));
-        assert!(!shadow.has_reached(3, 3), "the present term must be there");
-        // What a leader of the same term appends later excuses nothing.
+        assert!(
+            !shadow.has_reached(3, 3),
+            "entries acknowledged in the current term must be durable"
+        );
+        // An append that does not itself raise the term does not count as a truncation.
         let mut shadow = Shadow::default();
         assert!(shadow.emit(&write(1, 1, &[(1, 1)]), None));
         assert!(shadow.emit(&write(2, 3, &[]), None));
         assert!(shadow.emit(&write(3, 3, &[(2, 3)]), None));
         shadow.written(WriteNumber(3));
-        assert!(!shadow.has_reached(1, 4), "it was never written");
+        assert!(!shadow.has_reached(1, 4), "entry 4 was never written");
     }
 
     #[test]

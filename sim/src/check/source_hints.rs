@@ -1,8 +1,9 @@
-//! Where a property is decided in the core: where to begin to read when it does not hold.
+//! Maps each property to the source files that implement it, for the "Where to look" line of a
+//! failure report.
 
 pub use crate::compat::check_source_hints::*;
 
-/// Files and folders, by the beginning of a property's name; the first row that fits counts.
+/// Source files and directories, keyed by a prefix of the property ID. The first matching row wins.
 const SOURCE_PATHS: &[(&str, &[&str])] = &[
     (
         "raft.confirmed",
@@ -67,7 +68,8 @@ const SOURCE_PATHS: &[(&str, &[&str])] = &[
     ("contract.", &["core/src/node"]),
 ];
 
-/// Where a property is decided; nothing for what is none, such as a panic, which names its place.
+/// Returns the source paths that implement `property`. Returns none for other failures, such as a
+/// panic, which reports its own location.
 pub fn source_paths(property: &str) -> &'static [&'static str] {
     let mut rows = SOURCE_PATHS.iter();
     let row = rows.find(|(prefix, _)| property.starts_with(prefix));

@@ -1,4 +1,5 @@
-//! State-machine safety: what a member's store holds is a function of its applied index.
+//! Checks state machine safety: the contents of a member's store are a function of its applied
+//! index.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,11 @@ use super::ledger::Ledger;
 use super::{Facts, Violation, show};
 use crate::model::Change;
 
-/// The `HashKV` that was first seen at each (revision, compact revision).
+/// The first `HashKV` result observed for each (revision, compact revision).
 #[derive(Debug, Default)]
 pub struct Hashes(BTreeMap<(i64, i64), u32>);
 
-/// Everything in the store.
+/// Returns a range request for all keys.
 pub fn everything() -> pb::RangeRequest {
     pb::RangeRequest {
         key: Bytes::from_static(b"\0"),
@@ -27,7 +28,8 @@ pub fn everything() -> pb::RangeRequest {
     }
 }
 
-/// After a turn: the revisions that the applied index implies.
+/// Checks that a member's revision and compact revision match the committed log at its applied
+/// index.
 pub fn check_revisions(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -47,7 +49,7 @@ pub fn check_revisions(
     })
 }
 
-/// All keys, against the model.
+/// Checks all of a member's keys against the model at the member's current revision.
 pub fn check_content(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -66,7 +68,8 @@ pub fn check_content(
     })
 }
 
-/// Each change that compactions leave is in the store's history, at its place. While one is under way there are more.
+/// Checks that a member's MVCC history holds every change that compaction must keep, at the right
+/// revision. Extra rows are allowed, because a compaction may be in progress.
 pub fn check_history(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -105,7 +108,7 @@ pub fn check_history(
     })
 }
 
-/// Whether a row says what a change has done.
+/// Returns whether a stored row records the same put or deletion as `change`.
 pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     row.tombstone == change.deleted
@@ -135,7 +138,9 @@ pub(super) fn row_difference(row: &Row, change: &Change) -> String {
 }
 
 impl Hashes {
-    /// The hash of a member's history, against those of the others. `None` if it is compacted.
+    /// Computes a member's `HashKV` at `revision` and checks it against earlier results from any
+    /// member. Returns `None` if the store does not have that revision, for example after a
+    /// compaction.
     pub fn check(
         &mut self,
         facts: &mut Facts,
@@ -160,7 +165,8 @@ impl Hashes {
         Ok(Some(found))
     }
 
-    /// A member has hashed its history.
+    /// Records a member's `HashKV` result, and checks it against the first result for the same
+    /// revisions.
     pub fn record(
         &mut self,
         facts: &mut Facts,

@@ -1,5 +1,5 @@
-//! Strict checks of changes of the members, as etcd documents `--strict-reconfig-check`: a change is refused if the
-//! members that have started, or that are connected, would not be a quorum of those that vote after it.
+//! Reference model of etcd's `--strict-reconfig-check`. A membership change is rejected if the
+//! started members, or the connected members, would not form a quorum after it.
 
 use quorate_core::boundary::MembersChange;
 use quorate_core::error::RequestError;
@@ -8,27 +8,30 @@ use quorate_core::types::MemberId;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_strict::*;
 
-/// A voter, as the member that is asked sees it.
+/// The status of a voter, as seen by the member that handles the membership request.
 #[derive(Clone, Copy, Debug)]
 pub struct Voter {
-    /// Its id.
+    /// The voter's member ID.
     pub id: MemberId,
-    /// Whether it has told the others of itself.
+    /// Whether the voter has published its name to the cluster.
     pub has_started: bool,
-    /// Whether the member that is asked has a link to it; it has one to itself.
+    /// Whether the handling member has a connection to the voter. Always true for the handling
+    /// member itself.
     pub is_linked: bool,
-    /// Whether it has had it for long enough.
+    /// Whether that connection has been up long enough for the voter to count as healthy.
     pub is_connected: bool,
 }
 
-/// Why a change must be refused, if it must.
+/// Returns the error with which the strict check must reject `change`, or `None` if it must allow
+/// the change.
 pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
     let count = |holds: fn(&Voter) -> bool| voters.iter().filter(|voter| holds(voter)).count();
     let (started, connected) = (count(|it| it.has_started), count(|it| it.is_connected));
     let reject_if = |lacks_quorum: bool, error| lacks_quorum.then_some(error);
     let quorum_after_add = quorum(voters.len() + 1);
     match change {
-        // The second member cannot start before it is added.
+        // A single-member cluster may always grow, because the second member cannot start before it
+        // is added.
         MembersChange::Add(_) if voters.len() == 1 && started == 1 => None,
         MembersChange::Add(new) => reject_if(
             !new.is_learner && started < quorum_after_add,
@@ -45,12 +48,12 @@ pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<Re
             let lacks_quorum =
                 started - usize::from(removed.has_started) < quorum(voters.len() - 1);
             reject_if(lacks_quorum, RequestError::MemberNotEnoughStarted).or_else(|| {
-                // The quorum that works can lose a member that is no part of it.
+                // Removing a disconnected member cannot break the active quorum.
                 let lacks_quorum = connected.saturating_sub(1) < quorum(voters.len() - 1);
                 reject_if(removed.is_linked && lacks_quorum, RequestError::Unhealthy)
             })
         }
-        // The learner has started.
+        // The promoted learner counts as started.
         MembersChange::Promote(_) => reject_if(
             started + 1 < quorum_after_add,
             RequestError::MemberNotEnoughStarted,
@@ -59,7 +62,8 @@ pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<Re
     }
 }
 
-/// A member has answered a change that it had to refuse for `expected`, or not for such a reason.
+/// Checks a member's response to a membership change. `expected` is the error that the strict check
+/// requires, and `rejection` is the error that the member returned.
 pub fn check_response(
     facts: &mut Facts,
     member: MemberId,
@@ -72,7 +76,7 @@ pub fn check_response(
             RequestError::MemberNotEnoughStarted | RequestError::Unhealthy
         )
     };
-    // Something else may be wrong with the change as well.
+    // The change may also be invalid for another reason, so any unrelated error is accepted.
     let is_right = match (expected, rejection) {
         (None, rejection) => rejection.filter(is_strict).is_none(),
         (Some(expected), Some(rejection)) => !is_strict(&rejection) || rejection == expected,
@@ -97,7 +101,8 @@ fn quorum(voters: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// So many voters, of which the first ones have started, are linked and have been so for long enough.
+    /// Returns `count` voters. The other arguments give how many of them, counting from the first,
+    /// have each flag set.
     fn voters(count: u64, started: u64, linked: u64, connected: u64) -> Vec<Voter> {
         let voter = |number| Voter {
             id: MemberId(number),
@@ -137,7 +142,7 @@ mod tests {
         assert_eq!(
             expected_rejection(&remove(3), &voters(3, 3, 2, 2)),
             None,
-            "it is down"
+            "the removed member is down"
         );
         assert_eq!(
             expected_rejection(&remove(2), &voters(3, 3, 2, 2)),
@@ -150,7 +155,7 @@ mod tests {
         assert_eq!(
             expected_rejection(&remove(7), &voters(3, 1, 1, 1)),
             None,
-            "none that votes"
+            "the removed member is not a voter"
         );
         let promote = MembersChange::Promote(MemberId(9));
         assert_eq!(expected_rejection(&promote, &voters(3, 2, 3, 3)), None);
@@ -170,7 +175,13 @@ mod tests {
         assert!(
             check(Some(&unhealthy), Some(&unhealthy)) && check(Some(&unhealthy), Some(&unknown))
         );
-        assert!(!check(None, Some(&unhealthy)), "nothing was missing");
-        assert!(!check(Some(&unhealthy), None), "it was taken");
+        assert!(
+            !check(None, Some(&unhealthy)),
+            "rejected despite a healthy quorum"
+        );
+        assert!(
+            !check(Some(&unhealthy), None),
+            "accepted without a healthy quorum"
+        );
     }
 }

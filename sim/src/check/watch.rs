@@ -1,4 +1,5 @@
-//! Watch: filtered, ordered, unique, atomic and complete, judged against the history of the model.
+//! Checks etcd's watch guarantees against the reference model: events are filtered, ordered,
+//! unique, atomic per revision, and complete.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -14,33 +15,35 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_watch::*;
 use crate::model::{Change, in_range};
 
-/// Two ways to lose one's place, whether a response shows it or the member's cursor.
+/// Message prefixes shared by the check of responses and the check of the member's watch cursor.
 const GOES_BACK: &str = "a watch went back to an earlier revision";
 const SKIPS: &str = "a watch skipped an event";
 
-/// One watch as its client follows it, over all connections.
+/// Checks the responses of one watch from the client's side, across reconnections.
 #[derive(Clone, Debug)]
 pub struct WatchChecker {
-    /// The first key.
+    /// The watched key, or the start of the watched range.
     pub key: Bytes,
-    /// The end of the range, in etcd's way.
+    /// The end of the watched range, with etcd's `range_end` semantics.
     pub range_end: Bytes,
-    /// Whether the keys as they were before are wanted.
+    /// Whether events must include the previous key-value pair.
     pub prev_kv: bool,
     /// Whether deletions are filtered out.
     pub no_delete: bool,
-    /// Everything before this revision was delivered or is not wanted; 0 until the server has said where it begins.
+    /// The next revision that the client needs. All earlier events were delivered or not requested.
+    /// The value is 0 until the server reports the start revision.
     pub next: i64,
 }
 
-/// What a response means for the client.
+/// The state of a watch after a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchOutcome {
-    /// The watch goes on.
+    /// The watch remains active.
     Going,
-    /// It was cancelled: go on from this compact revision.
+    /// The watch was canceled because of a compaction. The client can resume at this compact
+    /// revision.
     Compacted(i64),
-    /// It was refused or cancelled for another reason.
+    /// The watch was rejected, or canceled for a reason other than compaction.
     Cancelled,
 }
 
@@ -55,13 +58,13 @@ impl WatchChecker {
         in_range(&self.key, &self.range_end, &change.kv.key) && !(self.no_delete && change.deleted)
     }
 
-    /// What has happened from [`Follow::next`] on.
+    /// Returns the committed changes that match this watch and have not been delivered yet.
     pub fn outstanding<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Change> {
         let changes = ledger.model().changes_from(self.next.max(1));
         changes.iter().filter(|change| self.matches_filter(change))
     }
 
-    /// Takes a response.
+    /// Checks a watch response and advances [`Self::next`].
     pub fn on_response(
         &mut self,
         facts: &mut Facts,
@@ -86,7 +89,8 @@ impl WatchChecker {
         Ok(WatchOutcome::Going)
     }
 
-    /// Its member would go on at this revision; it was asked to begin at `asked`.
+    /// Checks that a member resuming this watch at revision `cursor` would neither skip nor repeat
+    /// an event. `start_revision` is the revision that the client requested.
     pub fn check_cursor(
         &self,
         facts: &mut Facts,
@@ -107,7 +111,7 @@ impl WatchChecker {
             .find(|change| self.matches_filter(change) && !is_compacted_away(ledger, change));
         facts.expect("watch.delivery", self.next == 0 || wrong.is_none(), || {
             let how = if cursor < self.next { GOES_BACK } else { SKIPS };
-            let wrong = wrong.expect("it does not hold");
+            let wrong = wrong.expect("only a skipped or repeated change fails the check");
             format!(
                 "{how}: the member will continue {self} at revision {cursor}, but the client \
                  needs revision {} next, and {wrong} lies in between",
@@ -200,8 +204,9 @@ impl WatchChecker {
         Ok(())
     }
 
-    /// Whether a change that need not be shown any more is not among these events. Two deletions of a key in one revision
-    /// look alike, so that it is told by the number of events for that key and revision.
+    /// Returns whether `events` legitimately omits `change` because compaction removed it. Two
+    /// deletions of one key in the same revision are indistinguishable, so this compares the number
+    /// of events for that key and revision.
     fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
         if !is_compacted_away(ledger, change) {
             return false;
@@ -218,7 +223,7 @@ impl WatchChecker {
         expected > delivered
     }
 
-    /// Whether an event is what a change looks like to this watch.
+    /// Returns whether `event` is the correct event for `change`, including its `prev_kv`.
     fn event_matches(&self, ledger: &Ledger, event: &Event, change: &Change) -> bool {
         let kind = if change.deleted {
             EventType::Delete
@@ -226,13 +231,14 @@ impl WatchChecker {
             EventType::Put
         };
         let before = change.kv.mod_revision - 1;
-        // As in etcd, a key that is created has no previous one, even if it was deleted in the same revision.
+        // As in etcd, a newly created key has no `prev_kv`, even if it was deleted earlier in the
+        // same revision.
         let is_created = change.kv.create_revision == change.kv.mod_revision;
         let previous = ledger
             .model()
             .get(&change.kv.key, before)
             .filter(|_| !is_created);
-        // What a compaction has taken away cannot be shown any more.
+        // `prev_kv` may be missing if the previous revision was compacted.
         let may_be_compacted = before < ledger.model().compacted();
         let prev_kv_matches = match &event.prev_kv {
             Some(prev_kv) => self.prev_kv && previous == Some(prev_kv),
@@ -266,8 +272,8 @@ impl WatchChecker {
     }
 }
 
-/// Who takes long responses in parts gets none that is longer than members may send, unless it is a single event. What
-/// the server adds to the header counts as well.
+/// Checks that a response to a watch with fragmentation enabled fits in `bytes_max`, unless it
+/// holds a single event. The size includes the header fields that the server adds.
 pub fn check_length(
     facts: &mut Facts,
     response: &pb::WatchResponse,
@@ -289,8 +295,8 @@ pub fn check_length(
     })
 }
 
-/// Whether a change need not be shown any more: a compaction at its revision has left only what came after it in the same
-/// transaction.
+/// Returns whether compaction may have removed `change`: its revision is at or below the compact
+/// revision, and the same transaction changed the key again.
 fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
     let revision = change.kv.mod_revision;
     let same = ledger.model().changes_from(revision).iter();
@@ -319,7 +325,7 @@ mod tests {
     use super::*;
     use crate::model::{Model, header};
 
-    /// Revisions 2, 3 and 4 put a, b and a.
+    /// Returns a ledger that puts the keys `a`, `b` and `a` at revisions 2, 3 and 4.
     fn ledger() -> Ledger {
         let mut ledger = Ledger::new(Model::new(1));
         for (index, key) in [(1, "a"), (2, "b"), (3, "a")] {
@@ -341,7 +347,8 @@ mod tests {
         ledger
     }
 
-    /// Revision 2 puts a; revision 3 deletes, puts and deletes it again, and everything is compacted to there.
+    /// Returns a ledger compacted to revision 3. Revision 2 puts `a`, and revision 3 deletes, puts
+    /// and deletes it again.
     fn compacted_ledger() -> Ledger {
         let put = || {
             Operation::RequestPut(pb::PutRequest {
@@ -352,7 +359,8 @@ mod tests {
         let delete = || {
             Operation::RequestDeleteRange(pb::DeleteRangeRequest {
                 key: "a".into(),
-                // Up to a key that lies before: of no effect on the other operations' check, as in etcd.
+                // As in etcd, this range end sorts before the key, so the delete does not count as
+                // overlapping the transaction's put.
                 range_end: vec![0].into(),
                 prev_kv: false,
             })
@@ -460,7 +468,7 @@ mod tests {
         deliver_events(&[deletion()]).unwrap();
         assert!(
             deliver_events(&[event("a", 3, 3, 1)]).is_err(),
-            "not its end"
+            "the final deletion is missing"
         );
         assert!(deliver_events(&[deletion(), deletion(), deletion()]).is_err());
     }

@@ -1,4 +1,5 @@
-//! `museum --causes` and `museum --groups`: whether what is said about the failures of known bugs is true.
+//! `museum --causes` and `museum --groups`: measure the accuracy of cause analysis and failure
+//! grouping against injected bugs, whose causes are known.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -13,14 +14,14 @@ use quorate_sim::museum::{
 use super::{artifacts, emit};
 use crate::case_source::CaseSource;
 
-/// Making one run small takes no longer.
+/// The budget for shrinking one run, in CPU time.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// How often progress is shown.
+/// The time between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The event that is named is right if it is not farther from what the bug did.
+/// A reported origin counts as correct if it is within this many events of where the bug triggered.
 const DISTANCE_MAX: u64 = 10;
 
-/// So many in a hundred failures must be in the right group.
+/// The minimum percentage of failures that must be grouped correctly.
 const CORRECT_PERCENT_MIN: usize = 95;
 
 struct Row<'a> {
@@ -28,7 +29,7 @@ struct Row<'a> {
     found: Option<(Detection, Diagnosis)>,
 }
 
-/// Looks into one failure of each bug and compares what is found with what is known.
+/// Analyzes one failure of each bug and compares the result with the bug's known cause.
 pub(super) fn check_causes(
     targets: &[BugTarget],
     from: u64,
@@ -62,7 +63,7 @@ pub(super) fn check_causes(
     ExitCode::from(u8::from(!summarize(&rows)))
 }
 
-/// Writes what a user would get at this failure.
+/// Writes the scenario, regression test and reports that a user would get for this failure.
 fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosis: &Diagnosis) {
     let source = match &target.scenario {
         Some(scenario) => CaseSource::Scenario(Box::new(scenario.clone())),
@@ -112,7 +113,8 @@ impl Row<'_> {
     }
 }
 
-/// Prints the figures of all bugs. Whether they are as good as they should be.
+/// Prints the totals over all bugs. Returns whether the required faults were identified correctly
+/// for every bug.
 fn summarize(rows: &[Row<'_>]) -> bool {
     let found: Vec<_> = rows
         .iter()
@@ -164,7 +166,8 @@ fn summarize(rows: &[Row<'_>]) -> bool {
     correct == all
 }
 
-/// Puts failures of all bugs into groups and compares these with the bugs.
+/// Collects failures of all bugs, groups them by cause, and checks that each group corresponds to
+/// one bug.
 pub(super) fn check_groups(
     targets: &[BugTarget],
     failures: u64,

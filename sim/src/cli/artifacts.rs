@@ -1,5 +1,5 @@
-//! What a failure leaves in its folder: at once a report with what happened last, and after more runs a small scenario, a
-//! test that fails, the cause, and the page.
+//! Writes the output files of a failure. An initial report is written immediately; the minimized
+//! scenario, regression test and cause analysis follow after shrinking.
 
 use std::fs;
 use std::io;
@@ -21,15 +21,15 @@ use crate::case_source::CaseSource;
 use crate::explain::explain;
 use crate::output::count;
 
-/// How often progress is shown.
+/// The time between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The page of a failure, in its folder.
+/// The file name of a failure's HTML report.
 const HTML_REPORT: &str = "page.html";
-/// The text report, in the same directory.
+/// The file name of a failure's text report.
 pub(super) const REPORT: &str = "report.txt";
 
-/// Where failures are kept that no folder is named for.
+/// Returns the output directory to use without `--out`.
 pub(super) fn default_directory() -> PathBuf {
     let target = Path::new("target");
     match target.is_dir() {
@@ -38,7 +38,7 @@ pub(super) fn default_directory() -> PathBuf {
     }
 }
 
-/// The folder of a failure.
+/// Returns the subdirectory of `out` for one failing seed.
 pub(super) fn directory(out: &Path, source: &CaseSource, seed: u64) -> PathBuf {
     out.join(format!("{}-{seed}", source.name()))
 }
@@ -102,7 +102,7 @@ pub(super) fn print_paths(directory: &Path) {
     ));
 }
 
-/// How much smaller the run of `seed` has become.
+/// Describes how much the run named by `seed` was shrunk, for the "Minimized:" line.
 pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
     let (before, after) = (count(events_before, "event"), count(small.events, "event"));
     let minimized_seed = small.case.seed;
@@ -114,21 +114,22 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing
     )
 }
 
-/// The headline of a minimized run that was written to `file` but not analyzed.
+/// Returns the headline of a minimized run that was written to `file` but not analyzed.
 pub(super) fn headline_of(small: &Failing, file: &Path) -> Headline {
     let (_, record) = record(|| run_case(&small.case, u64::MAX));
     let command = CaseSource::repro_file(small.case.seed, &file.display().to_string());
     Headline::new(&small.failure, &record, command)
 }
 
-/// What a seed came to, as a case that can be made smaller. `None` if it holds.
+/// Reruns `seed` and returns its failure as a shrinkable case. Returns `None` if the seed passes,
+/// or if the failure does not recur in a form that a scenario can express.
 pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
     let failure = source.run(seed, false).failure?;
     Failing::find(source.case(seed), &failure)
 }
 
-/// Makes it smaller until so many events have been simulated or the user wants what was found, and says on stderr how far
-/// it is.
+/// Shrinks `failing` until `events_max` events have been simulated or the user presses Ctrl-C.
+/// Prints progress on stderr.
 pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing {
     let (first, current) = (failing.events, AtomicU64::new(failing.events));
     let last_progress = Mutex::new(Instant::now());
@@ -155,13 +156,13 @@ pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing 
     shrinker.shrink(failing)
 }
 
-/// The name of the scenario that shows a failure.
+/// Returns the name of a minimized scenario, which consists of the property and the seed.
 pub(super) fn name(failing: &Failing) -> String {
     let property = failing.failure.checker.replace('.', "-");
     format!("{property}-{}", failing.case.seed)
 }
 
-/// The small case as a scenario.
+/// Returns the text of a scenario file that reproduces `failing`.
 pub(super) fn to_scenario(name: &str, failing: &Failing) -> String {
     let description = format!(
         "{}: a minimized run that violates {}. {}",
@@ -172,7 +173,8 @@ pub(super) fn to_scenario(name: &str, failing: &Failing) -> String {
     write(name, &description, &failing.case)
 }
 
-/// A test that fails for as long as the scenario does.
+/// Returns the source of a Rust regression test that runs `scenario` and fails if any property is
+/// violated.
 pub(super) fn to_regression_test(name: &str, scenario: &str, failure: &Failure) -> String {
     let function = name.replace('-', "_");
     let seed = scenario
@@ -199,7 +201,8 @@ fn {function}() {{
     )
 }
 
-/// Leaves the small scenario and its test, before the cause is looked for. The scenario's file.
+/// Writes the minimized scenario and its regression test, which need no cause analysis. Returns the
+/// path of the scenario.
 pub(super) fn write_minimized(directory: &Path, small: &Failing) -> io::Result<PathBuf> {
     fs::create_dir_all(directory)?;
     let name = name(small);
@@ -214,7 +217,8 @@ pub(super) fn write_minimized(directory: &Path, small: &Failing) -> io::Result<P
     Ok(file)
 }
 
-/// Replaces the first report with the full analysis. Returns the scenario file and the headline.
+/// Replaces the initial report with the full analysis. Returns the path of the scenario and the
+/// headline.
 pub(super) fn write_analysis(
     directory: &Path,
     small: &Failing,
@@ -260,7 +264,7 @@ pub(super) fn write_analysis(
     Ok((file, headline))
 }
 
-/// The cause, as the page shows it.
+/// Converts the cause analysis to the form that the HTML report displays.
 fn page_findings(cause: &Cause, scenario: String) -> Findings<'_> {
     let faults = cause.faults.iter().map(|it| page::Fault {
         name: it.fault.clone(),

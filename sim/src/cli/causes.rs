@@ -13,22 +13,23 @@ use super::arguments::cores;
 use super::failures::{Failed, Finding, by_property};
 use super::{artifacts, emit, interrupt};
 
-/// Making one run small takes no more events than one core simulates in this time, if there are others.
+/// The budget for shrinking one group's run, in CPU time, so that a single group cannot use up the
+/// total budget.
 const SHRINK_LIMIT_PER_GROUP: Duration = Duration::from_secs(60);
-/// Failures whose origins are looked for between two lines of progress.
+/// The number of failures to process between progress lines while grouping.
 const PROGRESS_BATCH: usize = 50;
 
-/// What was found out about a group, from its first failure.
+/// The analysis of a group of failures, based on its first failure.
 struct Analysis {
     headline: Headline,
     events_before: u64,
     smallest: Failing,
     cause: Cause,
-    /// The smallest run as a scenario.
+    /// The scenario file of the minimized run.
     file: PathBuf,
 }
 
-/// That, or why nothing was.
+/// The analysis of a group, or the reason why there is none.
 type AnalysisResult = Result<Analysis, String>;
 
 /// Groups the failures by cause, and writes a report for the first seed of each group. No further
@@ -84,7 +85,8 @@ pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, events_max: u64) {
     }
 }
 
-/// Where each run went wrong, until the user wants what is known.
+/// Returns the index of each failure with its origin, the event that first damaged the state. Stops
+/// early on Ctrl-C.
 fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
     let mut origins = Vec::new();
     for batch in failures
@@ -109,7 +111,8 @@ fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
         .collect()
 }
 
-/// Makes a run small, and writes its scenario, test, report and page.
+/// Shrinks a failing run, analyzes its cause, and writes its scenario, regression test, text report
+/// and HTML report.
 fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> AnalysisResult {
     let (source, seed) = (failed.subject, failed.seed);
     if interrupt::is_requested() {

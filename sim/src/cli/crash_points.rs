@@ -1,4 +1,5 @@
-//! `crash-points`: the power goes at each operation of a disk in turn.
+//! The `crash-points` subcommand: tests crash recovery by cutting power at each disk operation in
+//! turn.
 
 use std::process::ExitCode;
 use std::time::Instant;

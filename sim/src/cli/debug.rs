@@ -1,4 +1,4 @@
-//! `debug`: a prompt from which any moment of a run can be looked at.
+//! The `debug` subcommand: the command prompt of the time-travel debugger.
 
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
 use std::process::ExitCode;
@@ -22,7 +22,8 @@ pub(super) struct Debug {
 }
 
 impl Debug {
-    /// Takes commands until there are no more. In a script, one that is refused ends it.
+    /// Executes commands from stdin until `quit` or end of input. If stdin is not a terminal, an
+    /// invalid command exits with code 2.
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
         let source = match self.standard {
             true => CaseSource::Standard,

@@ -1,4 +1,4 @@
-//! `explain`: what a seed makes of a scenario.
+//! The `explain` subcommand: prints the configuration that a seed generates.
 
 use std::process::ExitCode;
 

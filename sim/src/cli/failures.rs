@@ -1,4 +1,5 @@
-//! The text report of a failed `run`: one short block per cause, however many seeds share it.
+//! Prints the text report of a failed `run`: one short block per cause, however many seeds share
+//! that cause.
 
 use std::path::{Path, PathBuf};
 
@@ -9,9 +10,10 @@ use super::{artifacts, emit};
 use crate::case_source::CaseSource;
 use crate::output::{count, list};
 
-/// Further causes get one line each, so that the first report stays on the screen.
+/// The maximum number of causes that are printed in full. The rest get one line each, so that the
+/// first report stays on the screen.
 const FULL_REPORTS_MAX: usize = 3;
-/// How many failing seeds of one cause are listed without `--verbose`.
+/// The maximum number of failing seeds listed per cause without `--verbose`.
 const SEEDS_LISTED_MAX: usize = 8;
 
 /// A seed that failed.
@@ -21,20 +23,21 @@ pub(super) struct Failed<'a> {
     pub(super) failure: Failure,
 }
 
-/// Failures that are reported together.
+/// A group of failures with the same cause or property, which share one report.
 pub(super) struct Finding<'a> {
     pub(super) headline: Headline,
     /// The violated property as a sentence.
     pub(super) rule: &'static str,
-    /// How the run in the headline was minimized, or why it was not.
+    /// The text of the "Minimized:" line: how much the run was shrunk, or why it was not.
     pub(super) minimized: String,
-    /// The directory with the reports, or why they could not be written.
+    /// The directory that contains the reports, or the error from writing them.
     pub(super) directory: Result<PathBuf, String>,
     pub(super) seeds: Vec<&'a Failed<'a>>,
 }
 
 impl<'a> Finding<'a> {
-    /// Reports the first of `seeds` as it is; `reason` says why it was not minimized.
+    /// Creates a finding from the first of `seeds` without shrinking it. `reason` explains why it
+    /// was not shrunk.
     pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
         let first = seeds[0];
         let (headline, directory) = artifacts::write_initial_report(out, first);
@@ -80,7 +83,7 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// One finding per violated property, the most frequent first.
+/// Groups the failures by violated property and returns one finding per group, the largest first.
 pub(super) fn by_property<'a>(
     failures: impl Iterator<Item = &'a Failed<'a>>,
     out: &Path,

@@ -1,4 +1,4 @@
-//! `history`: what clients saw, in the formats of other judges.
+//! The `history` subcommand: exports a client history for `judge`, Porcupine or Elle.
 
 use std::fs::File;
 use std::io::{BufReader, Write as _};
@@ -14,7 +14,7 @@ use quorate_sim::scenario::ScenarioError;
 use super::arguments::find_one;
 use crate::case_source::CaseSource;
 
-/// Clients and keys of a run whose load has no registers.
+/// The number of clients and keys of the register workload that is added to a run without one.
 const REGISTER_WORKLOAD: (u64, u64) = (3, 2);
 
 #[derive(Debug, clap::Args)]
@@ -75,7 +75,8 @@ impl History {
     }
 }
 
-/// What clients of registers see in the run of a seed; some join it if it has none.
+/// Runs `seed` and returns the history of its register clients. Adds such clients if the workload
+/// has none.
 fn simulate_history(seed: u64, source: &CaseSource) -> history::History {
     let mut case = source.case(seed);
     let groups = &mut case.options.load.groups;

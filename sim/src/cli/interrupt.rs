@@ -1,4 +1,5 @@
-//! Ctrl-C while failures are looked into: the first one takes what was found so far, the second one ends the program.
+//! Handles Ctrl-C during shrinking and cause analysis. The first Ctrl-C stops the search and keeps
+//! the best result so far; the second exits the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -6,12 +7,12 @@ use std::sync::{Arc, LazyLock};
 use signal_hook::consts::SIGINT;
 use signal_hook::flag::{register, register_conditional_shutdown};
 
-/// The status of a program that was ended so, as shells have it.
+/// The exit code that shells use for a process killed by SIGINT.
 const SIGINT_EXIT_CODE: i32 = 130;
 
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let interrupted = Arc::new(AtomicBool::new(false));
-    // In this order, since the first signal must find it unset.
+    // Register the shutdown handler first, so that the first signal finds the flag still unset.
     let registered =
         register_conditional_shutdown(SIGINT, SIGINT_EXIT_CODE, Arc::clone(&interrupted))
             .and_then(|_| register(SIGINT, Arc::clone(&interrupted)));
@@ -23,7 +24,7 @@ static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     interrupted
 });
 
-/// Whether the user wants what was found so far. From the first question on Ctrl-C means that.
+/// Returns whether the user has pressed Ctrl-C. The first call installs the signal handler.
 pub(super) fn is_requested() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }

@@ -1,4 +1,4 @@
-//! `judge`: a history from a file.
+//! The `judge` subcommand: checks a client history from a file for linearizability.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `list`: scenarios with what they hunt.
+//! The `list` subcommand: prints the name and a one-sentence description of each scenario.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,7 @@
-//! What the user asks for: one command a file, each with its arguments and what it does.
+//! Parses the command line and dispatches to the subcommands, each of which has its own module.
 //!
-//! Exit codes: 0 when everything holds, 1 when a seed failed or nothing was looked at that should have been, 2 when the
-//! command could not be carried out.
+//! The exit code is 0 if all checks pass, 1 if a seed fails or required coverage is missing, and 2
+//! if the command could not be run.
 
 #[cfg(feature = "museum")]
 mod accuracy;
@@ -98,7 +98,7 @@ enum Command {
     Mutants(mutants::Mutants),
 }
 
-/// Runs the command line.
+/// Parses the command line, runs the subcommand and returns the exit code.
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     #[cfg(feature = "museum")]

@@ -1,4 +1,5 @@
-//! `museum`: known bugs, planted one at a time, and how soon each is found.
+//! The `museum` subcommand: injects known bugs one at a time and measures how quickly the simulator
+//! finds each.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -24,7 +25,8 @@ pub(super) struct Museum {
     /// Number of parallel searches [default: one per CPU].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: Option<u64>,
-    /// Test the cause analysis: minimize one failure per bug and compare the result with the known cause.
+    /// Test the cause analysis: minimize one failure per bug and compare the result with the known
+    /// cause.
     #[arg(long, conflicts_with_all = ["trails", "json"])]
     causes: bool,
     /// With --causes: directory for each bug's scenario, regression test and reports.
@@ -38,7 +40,7 @@ pub(super) struct Museum {
     json: bool,
 }
 
-/// What the trails of one hunt came to.
+/// The results of all searches for one bug.
 struct Row<'a> {
     target: &'a BugTarget,
     searches: Vec<SearchResult>,
@@ -110,14 +112,15 @@ impl Museum {
 }
 
 impl Row<'_> {
-    /// Whether every trail has led to the bug, and to nothing else.
+    /// Returns whether every search found a failing seed that passes without the bug.
     fn is_found(&self) -> bool {
         let is_caught =
             |result: &SearchResult| result.catch.as_ref().is_some_and(|it| it.holds_without);
         self.searches.iter().all(is_caught)
     }
 
-    /// Of the seeds that were needed so many in a hundred are not more than this; `None` if the bug was not found then.
+    /// Returns the given percentile of the number of seeds that the searches needed, or `None` if
+    /// the search at that percentile did not find the bug.
     fn seeds_percentile(&self, percent: usize) -> Option<u64> {
         let needed = |result: &SearchResult| result.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
         let mut needed: Vec<_> = self.searches.iter().map(needed).collect();
@@ -126,7 +129,7 @@ impl Row<'_> {
         Some(needed[index]).filter(|seeds| *seeds != u64::MAX)
     }
 
-    /// The properties that have found it, the most frequent first.
+    /// Returns the properties that caught the bug, the most frequent first.
     fn properties(&self) -> Vec<&str> {
         let caught = self
             .searches

@@ -1,7 +1,9 @@
-//! `mutants`: runs that `quorate-mutants` asks for, line by line, and one line of JSON for each.
+//! The hidden `mutants` subcommand, the worker process of `quorate-mutants`. It reads one run per
+//! line from stdin and prints one line of JSON per run.
 //!
-//! With a mutant on, the first run that fails is the last one; it is repeated to the end to tell which other properties
-//! notice. With none on, each run tells what every mutant would change in it.
+//! With a mutant enabled, the worker stops at the first failing run. It repeats that run past the
+//! violation, to list the other properties that detect the mutant. Without a mutant, each result
+//! lists the mutants that would affect the run.
 
 use std::io::BufRead as _;
 use std::process::ExitCode;
@@ -15,12 +17,12 @@ use serde_json::json;
 use super::arguments::find_one;
 use super::emit;
 
-/// How many times the events of a failing run its repetition may have.
+/// The event limit for repeating a failing run, as a multiple of that run's event count.
 const EVENTS_FACTOR: u64 = 4;
-/// And at least so many.
+/// The minimum event limit for repeating a failing run.
 const EVENTS_MIN: u64 = 50_000;
 
-/// One in so many runs is carried out twice, and must be the same.
+/// With a mutant enabled, every Nth run is repeated to check that its trace hash is the same.
 const DETERMINISM_CHECK_INTERVAL: u64 = 12;
 
 #[derive(Debug, clap::Args)]

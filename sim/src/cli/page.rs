@@ -1,4 +1,4 @@
-//! `page`: a run on one page.
+//! The `page` subcommand: reruns one seed and writes its HTML report.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

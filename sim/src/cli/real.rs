@@ -1,4 +1,5 @@
-//! `run --real`: the same scenarios on real processes. Another program does it, since nothing here may know of sockets.
+//! `run --real`: runs scenarios against real server processes. The work is delegated to a separate
+//! binary, because this crate must not use sockets.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -7,7 +8,7 @@ use std::time::Duration;
 use super::RunArguments;
 use super::arguments::parse_duration;
 
-/// The program that runs them, and the server that it runs if none is named.
+/// The names of the binary that runs the scenarios and of the default server binary.
 const RUNNER: &str = "quorate-sim-real";
 const SERVER: &str = "quorate";
 
@@ -20,7 +21,8 @@ pub(super) struct Real {
     /// quorate in the same directory as this binary].
     #[arg(long, value_name = "PATH", requires = "real")]
     binary: Vec<PathBuf>,
-    /// With --real: stop the workload and faults after this time instead of the scenario's duration.
+    /// With --real: stop the workload and faults after this time instead of the scenario's
+    /// duration.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "real")]
     cut: Option<Duration>,
 }
@@ -30,7 +32,7 @@ impl Real {
         self.real
     }
 
-    /// Starts the program with what it needs to know. Its exit codes are those of this one.
+    /// Runs `quorate-sim-real` with the relevant arguments and returns its exit code.
     pub(super) fn run(&self, runs: &RunArguments, out: &Path) -> ExitCode {
         let runner = match sibling_binary(RUNNER) {
             Ok(runner) => runner,
@@ -67,7 +69,7 @@ impl Real {
     }
 }
 
-/// A program that lies beside this one.
+/// Returns the path of the binary `name` in the same directory as the current binary.
 fn sibling_binary(name: &str) -> Result<PathBuf, String> {
     let current = std::env::current_exe().map_err(|error| error.to_string())?;
     let binary = current.with_file_name(name);

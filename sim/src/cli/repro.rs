@@ -1,4 +1,4 @@
-//! `repro`: one seed again, with its events.
+//! The `repro` subcommand: reruns one seed and prints its event trace.
 
 use std::process::ExitCode;
 
@@ -52,7 +52,7 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
         ));
         return ExitCode::SUCCESS;
     };
-    // Recording is slow, so only a failing run pays for it.
+    // Recording is slow, so rerun with recording only after the run has failed.
     let (_, record) = record(|| source.run(seed, false));
     let headline = Headline::new(failure, &record, source.repro(seed));
     let gap = if quiet { "" } else { "\n" };

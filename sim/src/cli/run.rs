@@ -1,4 +1,5 @@
-//! `run`: many seeds, every property.
+//! The `run` subcommand: simulates a range of seeds, checks every property and reports the
+//! failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,10 +19,11 @@ use crate::case_source::CaseSource;
 use crate::report::Report;
 use crate::{json, tables};
 
-/// How often progress is shown.
+/// The time between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// So many failures leave a report as soon as they are known; the others are listed.
+/// The number of failures that get an immediate report. Later failures are only listed, unless they
+/// violate a new property.
 const REPORTS_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -110,7 +112,7 @@ impl Run {
         Ok(ExitCode::from(u8::from(!report.passed())))
     }
 
-    /// How many events may be simulated to minimize failures, unless that is turned off.
+    /// Returns the number of events that shrinking may simulate, or `None` with `--no-shrink`.
     fn shrink_budget(&self) -> Option<u64> {
         (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
     }
@@ -150,8 +152,9 @@ impl Run {
     }
 }
 
-/// Writes a first report, which survives an interrupted batch. The first violation of each
-/// property is announced on stderr, because stdout must start with the final report.
+/// Writes a failure's initial report right away, so that it exists even if the batch is
+/// interrupted. The first violation of each property is announced on stderr, because stdout must
+/// start with the final report.
 fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
     let (headline, directory) = artifacts::write_initial_report(out, failed);
     let seed = failed.subject.describe(failed.seed);
@@ -175,7 +178,8 @@ fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {
     tables::print(report);
 }
 
-/// Scripts rely on the last line of a failed run being the bare command that reproduces it.
+/// Prints the reproduction command. Scripts rely on the last line of a failed run being this
+/// command alone.
 fn print_last_line(command: Option<String>) {
     if let Some(command) = command {
         emit(format_args!("To reproduce:\n{command}"));

@@ -1,4 +1,5 @@
-//! `shrink`: from a seed that fails to a small scenario that fails in the same way, and why.
+//! The `shrink` subcommand: minimizes a failing seed to a small scenario with the same failure, and
+//! analyzes its cause.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

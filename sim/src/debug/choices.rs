@@ -1,10 +1,10 @@
-//! What was left to chance, as people can read and change it.
+//! Lists and names a run's random choices for the debugger's `draws` and `change` commands.
 
 use crate::record::{EventIndex, RandomChoice, Record};
 
 const NETWORK: &str = "network";
 
-/// What streams are drawn for, by their number ([`Purpose`](crate::random::Purpose)).
+/// Display names of the random streams, indexed by [`Purpose`](crate::random::Purpose).
 const PURPOSES: &[&str] = &[
     "unused",
     "cluster options",
@@ -27,7 +27,7 @@ const PURPOSES: &[&str] = &[
     "backups",
 ];
 
-/// The draws after a moment.
+/// Lists the next `count` random choices made after event `at`, one per line.
 pub(super) fn list(record: &Record, at: EventIndex, count: usize) -> Result<String, String> {
     let first = record.draws.partition_point(|choice| choice.after < at);
     let choices = record.draws.iter().enumerate().skip(first).take(count);
@@ -46,14 +46,14 @@ pub(super) fn list(record: &Record, at: EventIndex, count: usize) -> Result<Stri
     }
 }
 
-/// What a draw is for.
+/// Describes a random choice by its purpose, its owner and its position in the stream.
 pub(super) fn name(record: &Record, choice: &RandomChoice) -> String {
     let purpose = usize::try_from(choice.purpose).ok();
     let purpose = purpose
         .and_then(|purpose| PURPOSES.get(purpose))
         .unwrap_or(&"other");
     let members = &record.members;
-    // A link is known by both of its ends (`network.rs`).
+    // A network stream's ID combines the member IDs of both ends of the link (see `network.rs`).
     let links = members
         .iter()
         .flat_map(|from| members.iter().map(move |to| (from, to)));
@@ -65,7 +65,7 @@ pub(super) fn name(record: &Record, choice: &RandomChoice) -> String {
     format!("{purpose} ({owner}), sample {}", choice.counter)
 }
 
-/// The draw that is this share of the largest one.
+/// Converts a fraction from 0 to 1 to a raw 64-bit random value.
 pub(super) fn value(fraction: f64) -> u64 {
     (fraction * u64::MAX as f64) as u64
 }

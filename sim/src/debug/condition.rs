@@ -1,10 +1,11 @@
-//! Conditions on the state of the cluster, looked for in a record.
+//! Evaluates conditions such as `m1.term > m2.term` against a recorded run.
 
 use crate::plan::{Field, Predicate, Subject, Term};
 use crate::record::history::MemberState;
 use crate::record::{EventIndex, Record};
 
-/// Whether a condition holds after an event. What cannot be known does not hold.
+/// Returns whether `predicate` is true after the given event. A comparison with an unavailable
+/// value is false.
 pub(super) fn holds(record: &Record, predicate: &Predicate, event_index: EventIndex) -> bool {
     predicate.comparisons.iter().all(|comparison| {
         let values = value(record, comparison.left, event_index).zip(value(
@@ -16,7 +17,7 @@ pub(super) fn holds(record: &Record, predicate: &Predicate, event_index: EventIn
     })
 }
 
-/// The first moment after this one at which it begins to hold.
+/// Returns the first event after `after` at which `predicate` changes from false to true.
 pub(super) fn next(
     record: &Record,
     predicate: &Predicate,
@@ -34,7 +35,7 @@ pub(super) fn next(
         })
 }
 
-/// The last moment before this one at which it began to hold.
+/// Returns the last event before `before` at which `predicate` changed from false to true.
 pub(super) fn last(
     record: &Record,
     predicate: &Predicate,
@@ -56,7 +57,7 @@ pub(super) fn last(
     None
 }
 
-/// When any member changed.
+/// Returns, in order, the events at which any member's state changed.
 fn changes(record: &Record) -> Vec<EventIndex> {
     let histories = record.histories.members.iter();
     let changes = histories.flat_map(|(_, history)| history.changes());

@@ -1,8 +1,8 @@
-//! Time travel: a run that can be looked at from any of its moments, by commands.
+//! Time-travel debugger for simulated runs, driven by text commands.
 //!
-//! The run is made once and recorded. Histories hold every change, so going somewhere is a search, not another run: that is
-//! what makes it as fast backwards as forwards. Only what never happened needs a run of its own, which is what comes of
-//! a decision that is changed. Each such run can be looked at like the first one.
+//! A run executes once and is recorded. The record holds every state change, so jumping to an event
+//! is a binary search rather than a replay, and stepping backward is as fast as stepping forward.
+//! Only changing a random choice requires a new run, which can then be inspected like the original.
 
 mod choices;
 mod condition;
@@ -19,7 +19,7 @@ use crate::record::path::PathSubject;
 use crate::record::{EventIndex, Record, record};
 use crate::run::{SeedReport, run_at_most};
 
-/// What can be asked, on one screen.
+/// The debugger's command reference. It fits on one screen.
 pub const HELP: &str = "\
  go 1234 | go 2.5s | go begin | go end    jump to an event number, a simulated time, or either end of the run
  next [N] [m1]   back [N] [m1]            step N events forward or backward, optionally counting one member only
@@ -38,9 +38,9 @@ pub const HELP: &str = "\
  runs   run N                             list the runs of this session; switch to run N
  help   quit";
 
-/// A run that was made.
+/// A completed run, with the debugger's position in it.
 struct RecordedRun {
-    /// In what it differs from the first one.
+    /// How this run differs from the run that it was derived from.
     description: String,
     edits: Edits,
     report: SeedReport,
@@ -48,16 +48,16 @@ struct RecordedRun {
     at: EventIndex,
 }
 
-/// A session that looks at a run.
+/// A debugger session over a run and any variants derived from it.
 pub struct Session {
     case: Case,
     runs: Vec<RecordedRun>,
-    /// The run that is looked at.
+    /// Index in `runs` of the run being inspected.
     current: usize,
 }
 
 impl Session {
-    /// Makes the run, and goes to its end.
+    /// Runs and records `case`, and positions the session at the last event.
     pub fn new(case: Case) -> Self {
         let mut session = Self {
             case,
@@ -68,12 +68,12 @@ impl Session {
         session
     }
 
-    /// What the run came to.
+    /// Returns the outcome of the run being inspected.
     pub fn report(&self) -> &SeedReport {
         &self.runs[self.current].report
     }
 
-    /// Carries out a command. What is wrong with it is told in a line.
+    /// Executes one debugger command and returns its output, or a one-line error message.
     pub fn execute(&mut self, line: &str) -> Result<String, String> {
         let line = line.trim();
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -248,7 +248,7 @@ impl Session {
         let (record, at) = (self.record(), self.at());
         let only_member = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
         let members = record.members.iter().map(|(id, _)| *id);
-        // One that joins later is no member yet.
+        // Members that join later in the run are not listed yet.
         let has_joined = |id: &MemberId| {
             let mut changes = record.histories.members.get(id).into_iter();
             let first = changes.find_map(|history| history.changes().next());

@@ -1,4 +1,4 @@
-//! What a moment looks like: events, members, keys, leases and watchers as text.
+//! Formats events, members, keys, leases and watchers as text for the debugger.
 
 use std::fmt::Write as _;
 
@@ -8,12 +8,12 @@ use crate::record::history::MemberState;
 use crate::record::summary::truncate;
 use crate::record::{EventIndex, Record};
 
-/// An event on a line.
+/// Formats an event as one line.
 pub(super) fn event(record: &Record, event_index: EventIndex) -> String {
     record.event_line(event_index)
 }
 
-/// The events around a moment, which has a mark.
+/// Lists `count` events before and after event `at`, which is marked with `>`.
 pub(super) fn around(record: &Record, at: EventIndex, count: usize) -> String {
     let first = at.saturating_sub(count);
     let last = (at + count).min(record.events.len() - 1);
@@ -24,7 +24,7 @@ pub(super) fn around(record: &Record, at: EventIndex, count: usize) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// A member in one line.
+/// Formats a member's role, Raft indexes and revision as one line.
 pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>) -> String {
     let name = record.name(id);
     let Some(state) = state else {
@@ -57,7 +57,7 @@ pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>)
     )
 }
 
-/// The keys that a member has, or one of them on all members.
+/// Lists the keys stored as of event `at`, optionally restricted to one member or one key.
 pub(super) fn keys(
     record: &Record,
     at: EventIndex,
@@ -83,13 +83,13 @@ pub(super) fn keys(
                 kv.mod_revision,
                 kv.version
             )
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         }
     }
     or_none(text, "no such key")
 }
 
-/// The leases that members know.
+/// Lists each member's leases and their attached keys as of event `at`.
 pub(super) fn leases(record: &Record, at: EventIndex) -> String {
     let mut text = String::new();
     for ((member, id), history) in record.histories.leases.iter() {
@@ -113,20 +113,20 @@ pub(super) fn leases(record: &Record, at: EventIndex) -> String {
                 record.name(*member),
                 lease.ttl
             )
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
         }
     }
     or_none(text, "no leases")
 }
 
-/// The watchers, and what they wait for.
+/// Lists the connected watchers and their watches as of event `at`.
 pub(super) fn watchers(record: &Record, at: EventIndex) -> String {
     let mut text = String::new();
     for (number, history) in record.histories.watchers.iter() {
         if let Some(state) = history.at(at) {
             let (member, watches) = (record.name(state.member), state.follows.join("; "));
             writeln!(text, "watcher {number} at {member}: {watches}")
-                .expect("a string takes everything");
+                .expect("writing to a String cannot fail");
         }
     }
     or_none(text, "no watcher is connected")

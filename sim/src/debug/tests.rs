@@ -1,3 +1,5 @@
+//! Tests of the debugger's commands against a recorded run.
+
 use super::*;
 use crate::options::Options;
 use crate::random::Purpose;
@@ -54,7 +56,7 @@ fn path_traces_a_put_from_the_client_to_every_member() {
         .iter()
         .find(|it| it.text.starts_with("put") && it.answer.is_some())
         .map(|it| (it.clone(), it.keys[0].to_string()))
-        .expect("a put that was answered");
+        .unwrap();
     let path = session
         .execute(&format!("path request {:x}", operation.ticket.unwrap()))
         .unwrap();
@@ -83,8 +85,9 @@ fn changed_choice_forks_the_run_at_that_point() {
     let is_client = |choice: &crate::record::RandomChoice| {
         choice.purpose == Purpose::Client as u64 && choice.after > 1000
     };
-    // The second draw of a pause says how long it is, within the scale that the first one has drawn.
-    let number = choices.iter().position(is_client).expect("clients draw") + 1;
+    // A client's think time takes two random choices: first its scale, then its length. This test
+    // changes the length.
+    let number = choices.iter().position(is_client).unwrap() + 1;
     let choice = choices[number];
     let other = if choice.value > u64::MAX / 2 {
         "0.01"
@@ -104,7 +107,8 @@ fn changed_choice_forks_the_run_at_that_point() {
         "{output}"
     );
     assert_ne!(session.report().hash, hash);
-    // A message that is on its way may end otherwise, which is told where it was sent.
+    // A few earlier lines may differ, because a send event also shows whether its message is lost
+    // later.
     let same = texts(&session)
         .iter()
         .zip(&before)

@@ -1,4 +1,5 @@
-//! The content of one file: what a reader sees, and what a power loss would leave of it.
+//! The contents of one simulated file: its page cache, its durable bytes, and the sector-level
+//! faults that make them differ.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,73 +7,72 @@ use std::ops::Range;
 use super::sectors::SectorSet;
 use crate::random::Stream;
 
-/// The unit in which written bytes survive a power loss.
+/// The sector size. A power loss keeps or discards each unsynced sector independently.
 pub const SECTOR_BYTES: usize = 512;
 
-/// One file's bytes, twice.
+/// One file's cached and durable bytes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
-    /// What a reader sees: the page cache.
+    /// The bytes that a read returns, as held in the page cache.
     current: Vec<u8>,
-    /// What is on the platter.
+    /// The bytes in durable storage.
     durable: Vec<u8>,
     /// Sectors of `current` that were written since the last sync.
     dirty: SectorSet,
-    /// Sectors of `durable` that the disk spoilt, as they should be.
+    /// The correct contents of each corrupted sector of `durable`, by sector number.
     corrupted: BTreeMap<usize, CorruptSector>,
-    /// Counts syncs that had something to write.
+    /// The number of syncs that wrote at least one sector.
     syncs: u64,
-    /// The sectors that the last of them wrote.
+    /// The sectors written by the most recent sync that had dirty sectors.
     last_synced: SectorSet,
-    /// Whether it is a log. What the last sync of a log lost cannot be missed by its reader: without its last
-    /// batch it looks as if that had never been written.
+    /// Whether the file is a WAL segment. Corruption must spare the last synced batch of a WAL,
+    /// because recovery cannot distinguish that damage from a batch that was never written.
     is_wal: bool,
 }
 
-/// A sector that is not what it should be.
+/// The correct contents of a corrupted sector, kept for checkers and for repair.
 #[derive(Clone, Debug)]
 struct CorruptSector {
-    /// What it should be.
+    /// The bytes that durable storage would hold without the corruption.
     correct_durable: Vec<u8>,
-    /// What it should be once everything is synced that was written since.
+    /// The bytes that the page cache would hold without the corruption, including unsynced writes.
     correct_cached: Vec<u8>,
-    /// What became of it.
     cause: CorruptionCause,
 }
 
-/// How a sector was spoilt.
+/// The fault that corrupted a sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CorruptionCause {
-    /// It rotted where it lay.
     BitRot,
-    /// The write of this sync went astray.
+    /// A lost or misdirected write, in the sync with this number.
     WriteFault(u64),
-    /// A power loss left it half written. A member that takes it as it is, and writes it again, is right to do so.
+    /// A power loss left the sector partially written. A member may legitimately accept such a
+    /// sector and rewrite it.
     Torn,
 }
 
-/// How a write goes astray although its sync succeeds.
+/// A silent write fault: the sync reports success, but one sector is not stored correctly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteFault {
-    /// It goes nowhere.
+    /// The sector is never stored.
     Lost,
-    /// It goes to another sector of the file.
+    /// The sector overwrites another sector of the same file.
     Misdirected,
 }
 
-/// Which of a set of unsynced things survive.
+/// Selects which unsynced sectors or directory changes survive a power loss.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Survival {
     None,
     All,
-    /// The first this many.
+    /// The first `n` items survive.
     Prefix(u64),
-    /// Each with this probability.
+    /// Each item survives with this probability, in parts per million.
     Each(u32),
 }
 
 impl Survival {
-    /// How a power loss treats `count` unsynced things.
+    /// Chooses a random survival pattern for `count` unsynced items.
     pub(super) fn sample(stream: &mut Stream, count: u64) -> Self {
         match stream.below(4) {
             0 => Self::None,
@@ -82,7 +82,7 @@ impl Survival {
         }
     }
 
-    /// Whether the one at `position` survives.
+    /// Returns whether the unsynced item at `position` survives.
     pub(super) fn keeps(self, stream: &mut Stream, position: u64) -> bool {
         match self {
             Self::None => false,
@@ -94,7 +94,7 @@ impl Survival {
 }
 
 impl Content {
-    /// Allocated zeros, whose length is not durable yet.
+    /// Creates a zero-filled file. Its length is not durable until the first sync.
     pub(super) fn zeros(length: usize, is_wal: bool) -> Self {
         Self {
             current: vec![0; length],
@@ -107,7 +107,7 @@ impl Content {
         &self.current
     }
 
-    /// The file as only what is synced makes it.
+    /// Returns a copy that holds only the synced bytes, with corrupted sectors restored.
     pub(super) fn durable_only(&self) -> Self {
         Self {
             current: self.durable.clone(),
@@ -125,12 +125,11 @@ impl Content {
         self
     }
 
-    /// Whether something on the platter is not what it should be.
     pub(super) fn is_corrupted(&self) -> bool {
         !self.corrupted.is_empty()
     }
 
-    /// Puts everything on the platter right again.
+    /// Restores the correct contents of all corrupted sectors.
     pub(super) fn repair(&mut self) {
         for (sector, corrupt) in std::mem::take(&mut self.corrupted) {
             put_sector(&mut self.durable, sector, &corrupt.correct_durable);
@@ -138,14 +137,15 @@ impl Content {
         }
     }
 
-    /// Sectors that rot may hit: those in use, of a log without what would not be missed.
+    /// Returns the sectors that are eligible for bit rot: all nonzero sectors, except the last
+    /// synced batch of a WAL segment.
     pub(super) fn sectors_to_rot(&self) -> Vec<usize> {
         let mut sectors = self.sectors_in_use();
         sectors.retain(|sector| !self.is_wal || !self.last_synced.contains(*sector));
         sectors
     }
 
-    /// Sectors on the platter that hold something.
+    /// Returns the durable sectors that contain a nonzero byte.
     fn sectors_in_use(&self) -> Vec<usize> {
         let sectors = self.durable.chunks(SECTOR_BYTES).enumerate();
         let is_nonzero = |(_, bytes): &(usize, &[u8])| bytes.iter().any(|&byte| byte != 0);
@@ -155,7 +155,8 @@ impl Content {
             .collect()
     }
 
-    /// Some bits of a sector change where they lie. What reads it from now on reads the same each time.
+    /// Flips a few bits in a durable sector. The damage is persistent, so repeated reads return the
+    /// same wrong bytes.
     pub(super) fn rot(&mut self, stream: &mut Stream, sector: usize) {
         let before = self.durable_sector(sector).to_vec();
         for _ in 0..stream.between(1, 8) {
@@ -170,14 +171,14 @@ impl Content {
             let rotted = self.durable_sector(sector).to_vec();
             put_sector(&mut self.current, sector, &rotted);
         } else if let Some(corrupt) = self.corrupted.get_mut(&sector) {
-            // The page cache has a copy of its own, as it was meant.
+            // The sector is dirty, so the page cache still holds an undamaged copy.
             let start = sector * SECTOR_BYTES;
             let end = (start + SECTOR_BYTES).min(self.current.len());
             corrupt.correct_cached = self.current[start.min(end)..end].to_vec();
         }
     }
 
-    /// Notes that a sector of the platter is not what it should be.
+    /// Records that a durable sector is corrupted, along with its correct contents.
     fn mark_corrupted(&mut self, sector: usize, correct_durable: Vec<u8>, cause: CorruptionCause) {
         let corrupt = CorruptSector {
             correct_cached: correct_durable.clone(),
@@ -212,7 +213,8 @@ impl Content {
         }
     }
 
-    /// New zeros at the end hide older bytes on the platter, so they count as written there.
+    /// Extends the file with zeros. The zeros count as dirty where they cover durable bytes from
+    /// before a truncation.
     fn grow(&mut self, length: usize) {
         let old_length = self.current.len();
         self.current.resize(length, 0);
@@ -227,7 +229,8 @@ impl Content {
         }
     }
 
-    /// A sync that promises everything and loses, or misdirects, one of the sectors. `false` when there was none.
+    /// Syncs the file, but loses or misdirects one dirty sector. Returns `false` if there was no
+    /// changed sector to inject the fault into.
     pub(super) fn sync_with_fault(&mut self, stream: &mut Stream, fault: WriteFault) -> bool {
         let dirty: Vec<_> = self.dirty.iter().collect();
         if dirty.is_empty() {
@@ -272,7 +275,8 @@ impl Content {
         self.last_synced = dirty;
     }
 
-    /// A sync that did not work: some sectors reached the platter, and the page cache takes all for clean.
+    /// Simulates an incomplete sync, in which a random subset of the dirty sectors becomes durable.
+    /// With `mark_clean`, all sectors are then marked clean, as after a failed fsync.
     pub(super) fn sync_partly(&mut self, stream: &mut Stream, mark_clean: bool) {
         if stream.chance(500_000) {
             self.durable.resize(self.current.len(), 0);
@@ -288,7 +292,8 @@ impl Content {
         }
     }
 
-    /// These bytes of the page cache were written: they are as they were meant, whatever lies beside them.
+    /// Applies a write of the bytes `start..end` to the correct copies of any corrupted sectors
+    /// that it overlaps.
     fn update_correct_cached(&mut self, start: usize, end: usize) {
         let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
         for (sector, corrupt) in self.corrupted.range_mut(sectors) {
@@ -302,7 +307,8 @@ impl Content {
         }
     }
 
-    /// A sector that was spoilt is written to the platter again.
+    /// Updates the correct copy of a corrupted sector that is being written back. Clears the
+    /// corruption if the new bytes are correct or the sector was only torn.
     fn update_correct_durable(&mut self, sector: usize, start: usize, end: usize) {
         let Some(corrupt) = self.corrupted.get_mut(&sector) else {
             return;
@@ -321,7 +327,7 @@ impl Content {
         }
     }
 
-    /// Copies the first `bytes` of a sector to the platter, as far as the file reaches there.
+    /// Makes the first `bytes` bytes of a sector durable, stopping at the end of the file.
     fn write_back(&mut self, sector: usize, bytes: usize) {
         let start = sector * SECTOR_BYTES;
         let end = (start + bytes)
@@ -333,8 +339,8 @@ impl Content {
         }
     }
 
-    /// Which bytes of a dirty sector are not on the platter: from the first to the last of them. `None` if there are fewer
-    /// than two, of which no part could survive.
+    /// Returns the range from the first to the last unsynced byte of a dirty sector. Returns `None`
+    /// if fewer than two bytes changed, because such a write cannot be torn.
     fn changed_bytes(&self, sector: usize) -> Option<Range<usize>> {
         let start = sector * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES)
@@ -347,9 +353,10 @@ impl Content {
         (first < last).then_some(first..last + 1)
     }
 
-    /// The power goes; of what does not survive, this many sectors in a million survive in part. Returns how many did.
+    /// Simulates a power loss and returns the number of torn sectors. Each unsynced sector that
+    /// does not survive is torn with probability `torn_ppm`.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
-        // What cannot be noticed need not be: that write is made good.
+        // Undo a lost or misdirected write in a WAL's last sync, because recovery cannot detect it.
         let last = if self.is_wal { self.syncs } else { u64::MAX };
         let (undetectable, detectable) = std::mem::take(&mut self.corrupted)
             .into_iter()
@@ -358,7 +365,7 @@ impl Content {
         self.repair();
         self.corrupted = detectable;
         if self.dirty.is_empty() && self.current.len() == self.durable.len() {
-            // What a failed sync left behind is forgotten here, too.
+            // Discard any data that a failed sync left only in the page cache.
             self.current.copy_from_slice(&self.durable);
             return 0;
         }
@@ -373,7 +380,8 @@ impl Content {
             } else if stream.chance(torn_ppm)
                 && let Some(changed) = self.changed_bytes(sector)
             {
-                // It is torn where it has changed: anywhere else it would be whole.
+                // Tear the sector within its changed bytes. A tear elsewhere would leave it
+                // entirely old or entirely new.
                 let first = changed.start as u64 + 1;
                 let kept = stream.between(first, changed.end as u64 - 1) as usize;
                 let before = self.durable_sector(sector).to_vec();
@@ -390,7 +398,7 @@ impl Content {
     }
 }
 
-/// Puts a sector's bytes in their place, as far as the file reaches there.
+/// Copies `bytes` into a sector of `file`, stopping at the end of the file.
 fn put_sector(file: &mut [u8], sector: usize, bytes: &[u8]) {
     let start = sector * SECTOR_BYTES;
     let end = (start + bytes.len()).min(file.len());

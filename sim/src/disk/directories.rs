@@ -1,17 +1,18 @@
-//! The names on a disk: directories, and which of their changes a power loss may undo.
+//! The directory tree of a simulated disk, and the directory changes that a power loss can undo.
 //!
-//! A change of names (create, rename, remove) is atomic and becomes durable when every directory it touches has
-//! been synced. Until then each change survives a power loss or does not, independently of the others.
+//! A create, rename or remove is atomic, and becomes durable once every directory that it touches
+//! has been synced. Until then, each change may or may not survive a power loss, independently of
+//! the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Content, Survival};
 use crate::random::Stream;
 
-/// A file or directory, whatever its name.
+/// The inode number of a file or directory.
 pub(super) type Inode = u64;
 
-/// The directory that all paths begin in.
+/// The inode of the root directory.
 const ROOT: Inode = 0;
 
 #[derive(Clone, Debug)]
@@ -26,21 +27,21 @@ struct Directory {
     durable: BTreeMap<String, Inode>,
 }
 
-/// One change of names: all of it survives, or nothing.
+/// An atomic directory change: a power loss keeps all of its entries or none.
 #[derive(Clone, Debug)]
 struct Change {
-    /// (directory, name, what it names from now on).
+    /// The updated entries as (directory, name, new inode). An inode of `None` removes the name.
     entries: Vec<(Inode, String, Option<Inode>)>,
-    /// The directories that were not synced since.
+    /// The directories that must still be synced to make this change durable.
     unsynced: BTreeSet<Inode>,
 }
 
-/// A tree of names with their files.
+/// A file system tree: all directories and files of one disk.
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     items: BTreeMap<Inode, Item>,
     next_inode: Inode,
-    /// Changes that are not durable yet, oldest first.
+    /// Directory changes that are not durable yet, oldest first.
     pending: Vec<Change>,
 }
 
@@ -54,7 +55,7 @@ impl Tree {
         }
     }
 
-    /// The inode at `path`.
+    /// Resolves `path` to an inode.
     pub(super) fn find(&self, path: &str) -> Option<Inode> {
         let mut inode = ROOT;
         for part in parts(path) {
@@ -82,7 +83,7 @@ impl Tree {
         }
     }
 
-    /// Bytes of the files that have a name now.
+    /// Returns the total size of all files that are reachable by a path.
     pub(super) fn bytes_used(&self) -> usize {
         let files = self.reachable().into_iter();
         files
@@ -159,8 +160,8 @@ impl Tree {
         Some(())
     }
 
-    /// The power goes: of the pending changes some survive, of each file what its sectors allow.
-    /// Returns how many sectors were torn.
+    /// Simulates a power loss, which keeps a random subset of the pending directory changes and
+    /// unsynced sectors. Returns the number of torn sectors.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
         let pending = std::mem::take(&mut self.pending);
         let survival = Survival::sample(stream, pending.len() as u64);
@@ -182,7 +183,7 @@ impl Tree {
         torn
     }
 
-    /// Files whose names are durable, in order.
+    /// Returns the files whose directory entries are durable, sorted by path.
     pub(super) fn durable_files(&self) -> Vec<(String, Inode)> {
         let mut files = Vec::new();
         let mut stack = vec![(String::new(), ROOT)];
@@ -204,7 +205,7 @@ impl Tree {
         files
     }
 
-    /// All files, with a name or without.
+    /// Returns the contents of all files, including unlinked files.
     pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
         self.items.values().filter_map(|item| match item {
             Item::File(content) => Some(content),
@@ -219,7 +220,8 @@ impl Tree {
         })
     }
 
-    /// The tree as only what is synced makes it, with the content of the files whose paths begin with `prefix`.
+    /// Returns a copy that holds only synced state. Files whose paths do not start with `prefix`
+    /// are empty in the copy.
     pub(super) fn durable_only(&self, prefix: &str) -> Self {
         let mut items = BTreeMap::new();
         for (&inode, item) in &self.items {
@@ -245,7 +247,8 @@ impl Tree {
         }
     }
 
-    /// No file is open: those that no name leads to now, nor would after a power loss, are gone.
+    /// Frees the inodes that no current, durable or pending directory entry refers to. Call this
+    /// only when no file is open.
     pub(super) fn drop_unlinked(&mut self) {
         let mut linked = BTreeSet::from([ROOT]);
         for item in self.items.values() {
@@ -259,7 +262,7 @@ impl Tree {
         self.items.retain(|inode, _| linked.contains(inode));
     }
 
-    /// The directory and last name of a path.
+    /// Splits `path` into the inode of its parent directory and its last component.
     fn split_path<'a>(&self, path: &'a str) -> Option<(Inode, &'a str)> {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.find(parent)?;
@@ -297,7 +300,7 @@ impl Tree {
         self.items.retain(|inode, _| reachable.contains(inode));
     }
 
-    /// What the current names lead to.
+    /// Returns the inodes that are reachable from the root through the current directory entries.
     fn reachable(&self) -> BTreeSet<Inode> {
         let mut reached = BTreeSet::from([ROOT]);
         let mut stack = vec![ROOT];

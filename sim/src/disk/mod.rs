@@ -1,23 +1,25 @@
-//! A disk that keeps what it promised, and nothing else.
+//! A simulated disk with fault injection. Only synced data is guaranteed to survive a power loss.
 //!
-//! It owns the files of one simulated machine and implements the core's `Disk`. It knows nothing of time (the
-//! driver spends it) and nothing of what the bytes mean.
+//! [`SimDisk`] holds the files of one machine and implements the core's `Disk` trait. It does not
+//! interpret file contents or model latency; the simulator's driver adds the delays.
 //!
 //! ```text
-//!   write_at ──► page cache ──sync──► platter          create, rename, remove ──► names ──sync_directory──► platter
+//!   write_at               ──► page cache      ──sync────────────► durable
+//!   create, rename, remove ──► pending changes ──sync_directory──► durable
 //!
-//!   process crash   keeps the page cache: all that was written is read again
-//!   power loss      of what was not synced, each 512-byte sector and each change of a name survives or does not
-//!   torn sector     part of a sector survives a power loss, where a run allows that
-//!   rot             bits on the platter change, and stay changed
-//!   astray          a sync succeeds, but one sector of it went nowhere, or to another place
-//!   failed sync     some sectors reach the platter, all count as clean: the next sync succeeds and promises nothing
-//!   fuse            the power goes in the middle of the n-th operation from now on
-//!   full            no room for a new file or a longer one
+//!   process crash  the page cache survives, so all writes stay readable
+//!   power loss     each unsynced 512-byte sector and directory change may or may not survive
+//!   torn write     only part of a sector survives a power loss, if the run enables this
+//!   bit rot        bits in a durable sector flip permanently
+//!   write fault    a sync succeeds, but one sector is lost or stored at the wrong offset
+//!   failed sync    only some sectors become durable, but all are marked clean, so the next
+//!                  sync succeeds without writing the rest
+//!   crash point    power is lost in the middle of the n-th operation from now
+//!   full disk      creating or extending a file fails
 //! ```
 //!
-//! Of every sector that the disk spoils a true copy is kept aside. A pristine view, [`SimDisk::durable_image`], shows what
-//! the platter should hold: the oracles judge by it, and [`SimDisk::repair`] makes it so.
+//! The disk keeps the correct contents of every sector that it corrupts. Checkers read them through
+//! [`SimDisk::durable_copy`], and [`SimDisk::repair`] restores them.
 
 mod content;
 mod directories;
@@ -37,11 +39,12 @@ use crate::random::Stream;
 
 pub use content::SECTOR_BYTES;
 
-/// A machine's disk; clones are handles of the same disk.
+/// A handle to one machine's simulated disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Rc<RefCell<DiskState>>,
-    /// The process that this handle belongs to; handles of dead processes do nothing.
+    /// The number of the process that owns this handle. Operations fail after that process has
+    /// crashed.
     process: u64,
 }
 
@@ -50,53 +53,54 @@ struct DiskState {
     tree: Tree,
     stream: Stream,
     faults: DiskFaults,
-    /// The living process.
+    /// The number of the current process, incremented by each crash.
     process: u64,
-    /// Operations until the power goes.
+    /// The number of operations that will complete before power is cut, if a crash point is set.
     crash_point: Option<u64>,
-    /// Whether the fuse has blown; nothing works until the power loss is carried out.
+    /// Whether the crash point was reached. All operations fail until `lose_power` is called.
     is_powered_off: bool,
     /// Whether the next sync fails.
     fail_sync: bool,
-    /// How the next sync goes astray.
+    /// The lost or misdirected write to inject in the next sync.
     write_fault: Option<WriteFault>,
     counts: DiskCounts,
 }
 
-/// What a disk may do at all.
+/// Fault settings for a [`SimDisk`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskFaults {
-    /// Sectors that a power loss leaves half written, in a million of those that it takes.
+    /// The probability that a power loss tears an unsynced sector instead of discarding it, in
+    /// parts per million.
     pub torn_ppm: u32,
-    /// Bytes that fit; `None` is no limit.
+    /// The disk's capacity in bytes, or `None` for no limit.
     pub capacity_bytes: Option<u64>,
 }
 
-/// What a disk has done.
+/// Counters of a disk's operations and injected faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounts {
-    /// Operations that change something.
+    /// Mutating operations: writes, syncs, truncations and directory changes.
     pub operations: u64,
-    /// Syncs of files that worked.
+    /// Successful file syncs.
     pub syncs: u64,
-    /// Syncs that failed.
+    /// Failed file syncs.
     pub syncs_failed: u64,
-    /// Operations refused for want of room.
+    /// Operations rejected because the disk was full.
     pub full: u64,
-    /// Sectors that rotted.
+    /// Sectors corrupted by bit rot.
     pub rotted: u64,
-    /// Writes that went nowhere.
+    /// Lost writes: sectors reported as synced but never stored.
     pub lost: u64,
-    /// Writes that went somewhere else.
+    /// Misdirected writes: sectors stored at the wrong offset.
     pub misdirected: u64,
-    /// Sectors that a power loss left half written.
+    /// Sectors that a power loss left partially written.
     pub torn: u64,
-    /// Power losses in the middle of an operation.
+    /// Crash points reached, that is, power losses in the middle of an operation.
     pub fuses_blown: u64,
 }
 
 impl DiskCounts {
-    /// What went wrong, by kind.
+    /// Returns each fault counter with its name in the run's statistics.
     pub fn kinds(&self) -> [(&'static str, u64); 7] {
         [
             ("sync failed", self.syncs_failed),
@@ -110,7 +114,8 @@ impl DiskCounts {
     }
 }
 
-/// Files whose paths begin so are logs, which are only ever appended to; a new log is made under another name.
+/// Files under this path are treated as append-only WAL segments. A new WAL is first built under
+/// another name.
 const WAL_DIRECTORY: &str = "member/wal";
 
 /// An open file of a [`SimDisk`].
@@ -121,16 +126,15 @@ pub struct SimFile {
     path: String,
 }
 
-/// How an operation ends.
+/// The outcome of a mutating disk operation.
 enum OperationOutcome {
-    /// It is done.
     Completes,
-    /// The power goes while it is done.
+    /// The machine loses power in the middle of the operation.
     LosesPower,
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(stream: Stream, faults: DiskFaults) -> Self {
         let state = DiskState {
             tree: Tree::new(),
@@ -149,8 +153,8 @@ impl SimDisk {
         }
     }
 
-    /// The process dies: handles that it had do nothing any more, what it wrote stays readable. Returns the handle
-    /// for the next process.
+    /// Simulates a process crash and returns the handle for the next process. Existing handles stop
+    /// working, but unsynced writes stay readable.
     pub fn crash(&self) -> Self {
         let mut state = self.state.borrow_mut();
         state.process += 1;
@@ -166,7 +170,8 @@ impl SimDisk {
         }
     }
 
-    /// The machine loses power, and its process dies with it.
+    /// Simulates a power loss, which discards a random subset of the unsynced data. Returns the
+    /// handle for the next process.
     pub fn lose_power(&self) -> Self {
         {
             let mut state = self.state.borrow_mut();
@@ -183,37 +188,41 @@ impl SimDisk {
         self.crash()
     }
 
-    /// Lets the power go in the middle of the operation after `operations` more.
+    /// Sets a crash point: after `operations` more mutating operations, power is lost in the middle
+    /// of the next one.
     pub fn set_crash_point(&self, operations: u64) {
         self.state.borrow_mut().crash_point = Some(operations);
     }
 
-    /// Whether the fuse has blown: the machine is without power.
+    /// Returns whether the disk has reached its crash point. All operations then fail until
+    /// [`Self::lose_power`] is called.
     pub fn is_powered_off(&self) -> bool {
         self.state.borrow().is_powered_off
     }
 
-    /// Lets the next sync fail.
+    /// Makes the next file sync fail.
     pub fn fail_next_sync(&self) {
         self.state.borrow_mut().fail_sync = true;
     }
 
-    /// Whether it has been told so, and has not done it yet.
+    /// Returns whether the next file sync will fail.
     pub(crate) fn fails_next_sync(&self) -> bool {
         self.state.borrow().fail_sync
     }
 
-    /// Lets a sector of the next sync get lost, although the sync succeeds.
+    /// Injects a lost write: the next sync succeeds, but does not store one of its sectors.
     pub fn lose_next_write(&self) {
         self.state.borrow_mut().write_fault = Some(WriteFault::Lost);
     }
 
-    /// Lets a sector of the next sync go to another place, although the sync succeeds.
+    /// Injects a misdirected write: the next sync succeeds, but stores one of its sectors at the
+    /// wrong offset.
     pub fn misdirect_next_write(&self) {
         self.state.borrow_mut().write_fault = Some(WriteFault::Misdirected);
     }
 
-    /// Lets bits of a sector change that is in use, in a file whose path `concerns`. Returns which, if there is one.
+    /// Flips bits in a random nonzero sector of a file whose path satisfies `matches_path`. Returns
+    /// a description of the sector, or `None` if no sector is eligible.
     pub fn rot(&self, matches_path: impl Fn(&str) -> bool) -> Option<String> {
         let mut state = self.state.borrow_mut();
         let DiskState {
@@ -225,7 +234,7 @@ impl SimDisk {
         let mut sectors = Vec::new();
         for (path, inode) in tree.durable_files() {
             if matches_path(&path) {
-                let content = tree.file(inode).expect("a file");
+                let content = tree.file(inode).expect("the inode is a file");
                 let found = content.sectors_to_rot();
                 sectors.extend(
                     found
@@ -238,42 +247,42 @@ impl SimDisk {
             return None;
         }
         let (path, inode, sector) = &sectors[stream.below(sectors.len() as u64) as usize];
-        let content = tree.file_mut(*inode).expect("a file");
+        let content = tree.file_mut(*inode).expect("the inode is a file");
         content.rot(stream, *sector);
         counts.rotted += 1;
         Some(format!("{path} sector {sector}"))
     }
 
-    /// Whether something on it is not what it should be.
+    /// Returns whether any sector is corrupted.
     pub fn is_corrupted(&self) -> bool {
         let state = self.state.borrow();
         state.tree.contents().any(Content::is_corrupted)
     }
 
-    /// Puts everything on it right again.
+    /// Restores the correct contents of all corrupted sectors.
     pub fn repair(&self) {
         let mut state = self.state.borrow_mut();
         state.tree.contents_mut().for_each(Content::repair);
     }
 
-    /// The bytes of a file as a reader sees them.
+    /// Returns a file's current contents, including unsynced writes.
     pub fn read_file(&self, path: &str) -> Option<Bytes> {
         let state = self.state.borrow();
         let content = state.tree.file(state.tree.find(path)?)?;
         Some(Bytes::copy_from_slice(content.current()))
     }
 
-    /// Changes how many of the sectors that a power loss takes are torn, in a million.
+    /// Sets the probability that a power loss tears an unsynced sector, in parts per million.
     pub fn set_torn(&self, ppm: u32) {
         self.state.borrow_mut().faults.torn_ppm = ppm;
     }
 
-    /// Changes how much fits.
+    /// Sets the disk's capacity in bytes, or removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.borrow_mut().faults.capacity_bytes = bytes;
     }
 
-    /// From now on nothing goes wrong with it.
+    /// Disables all further faults. Sectors that are already corrupted stay corrupted.
     pub fn heal(&self) {
         let mut state = self.state.borrow_mut();
         state.faults = DiskFaults::default();
@@ -282,17 +291,19 @@ impl SimDisk {
         state.write_fault = None;
     }
 
-    /// Bytes that files take now.
+    /// Returns the total size of all files, in bytes.
     pub fn bytes_used(&self) -> u64 {
         self.state.borrow().tree.bytes_used() as u64
     }
 
-    /// A copy of what is on the platter, on a disk without faults.
+    /// Returns a fault-free disk that holds only this disk's synced data, with corrupted sectors
+    /// restored.
     pub fn durable_copy(&self) -> Self {
         self.durable_copy_of("")
     }
 
-    /// The same, of the files whose paths begin so; the others are there and empty.
+    /// Like [`Self::durable_copy`], but copies the contents only of files whose paths start with
+    /// `prefix`. The other files exist in the copy but are empty.
     pub fn durable_copy_of(&self, prefix: &str) -> Self {
         let state = self.state.borrow();
         let copy = Self::new(state.stream.clone(), DiskFaults::default());
@@ -300,7 +311,7 @@ impl SimDisk {
         copy
     }
 
-    /// What it has done so far.
+    /// Returns the disk's operation and fault counters.
     pub fn counts(&self) -> DiskCounts {
         self.state.borrow().counts
     }
@@ -314,7 +325,7 @@ impl SimDisk {
         }
     }
 
-    /// Whether the handle's process lives and the machine has power.
+    /// Returns an error if this handle's process has crashed or the machine has lost power.
     fn check_alive(&self, operation: &'static str, path: &str) -> Result<(), DiskError> {
         let state = self.state.borrow();
         if state.is_powered_off || state.process != self.process {
@@ -324,7 +335,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Begins an operation that changes something.
+    /// Counts a mutating operation and returns whether it completes or hits the crash point.
     fn begin_operation(
         &self,
         operation: &'static str,
@@ -370,7 +381,8 @@ impl SimDisk {
         Ok(())
     }
 
-    /// A change of names: when the power goes in the middle, it happened or it did not.
+    /// Applies an atomic directory change. If the operation hits the crash point, the change is
+    /// applied either fully or not at all.
     fn change_directory(
         &self,
         operation: &'static str,
@@ -423,7 +435,7 @@ impl Disk for SimDisk {
             inode = tree.create(path, Content::zeros(length as usize, is_wal));
             inode.map(|_| ())
         })?;
-        Ok(self.file(inode.expect("a change that worked"), path))
+        Ok(self.file(inode.expect("a successful create sets the inode"), path))
     }
 
     fn open(&mut self, path: &str) -> Result<SimFile, DiskError> {
@@ -454,7 +466,7 @@ impl Disk for SimDisk {
 }
 
 impl SimFile {
-    /// Does something with the content; a file that has no name any more still has one.
+    /// Calls `use_content` on the file's contents, which stay available after the file is unlinked.
     fn with_content<T>(&self, use_content: impl FnOnce(&mut Content, &mut Stream) -> T) -> T {
         let mut state = self.disk.state.borrow_mut();
         let DiskState { tree, stream, .. } = &mut *state;
@@ -499,7 +511,7 @@ impl DiskFile for SimFile {
             }
             OperationOutcome::LosesPower => {
                 self.with_content(|content, stream| {
-                    // Sectors are whole: the cut lies between two of them.
+                    // An interrupted write stops at a sector boundary.
                     let cut = offset + stream.between(0, bytes.len() as u64) as usize;
                     let end = (cut / SECTOR_BYTES * SECTOR_BYTES).max(offset);
                     content.write(offset, &bytes[..end - offset]);
@@ -557,7 +569,7 @@ impl DiskFile for SimFile {
             WriteFault::Misdirected => state.counts.misdirected += u64::from(was_injected),
         }
         if !was_injected {
-            state.write_fault = Some(write_fault); // There was nothing to lose; the next sync will do.
+            state.write_fault = Some(write_fault); // This sync changed nothing, so retry on the next.
         }
         Ok(())
     }

@@ -1,13 +1,14 @@
-//! A set of sectors of one file, as bits: every write of a run marks some.
+//! A bitset of sector numbers. It must be cheap, because every simulated write marks sectors as
+//! dirty.
 
-/// The set.
+/// A set of sectors of one file, with one bit per sector.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SectorSet(Vec<u64>);
 
 const BITS: usize = u64::BITS as usize;
 
 impl SectorSet {
-    /// Adds the sectors from `first` on, without `end`.
+    /// Adds the sectors in `first..end`.
     pub(super) fn insert(&mut self, first: usize, end: usize) {
         if end.div_ceil(BITS) > self.0.len() {
             self.0.resize(end.div_ceil(BITS), 0);
@@ -17,7 +18,7 @@ impl SectorSet {
         }
     }
 
-    /// Takes out those from `first` on.
+    /// Removes sector `first` and all later sectors.
     pub(super) fn truncate(&mut self, first: usize) {
         self.0.truncate(first.div_ceil(BITS));
         if let Some(last) = self.0.get_mut(first / BITS) {
@@ -42,7 +43,7 @@ impl SectorSet {
         self.0.iter().map(|word| u64::from(word.count_ones())).sum()
     }
 
-    /// All of them, in order.
+    /// Returns the sector numbers in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = usize> {
         let words = self.0.iter().enumerate();
         words.flat_map(|(word_index, &word)| {

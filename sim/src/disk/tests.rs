@@ -1,4 +1,4 @@
-//! What the disk promises, and what it does not.
+//! Tests of the simulated disk's durability guarantees and injected faults.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ fn disk(seed: u64) -> SimDisk {
     SimDisk::new(Stream::new(seed, Purpose::Disk, 1), DiskFaults::default())
 }
 
-/// A disk with the durable file `f` of 2048 bytes of `old`.
+/// Creates a disk with a durable file `f` that holds 2048 copies of the byte `old`.
 fn disk_with_file(seed: u64, old: u8) -> SimDisk {
     let mut disk = disk(seed);
     let mut file = disk.create("f", 2048).unwrap();
@@ -23,7 +23,7 @@ fn disk_with_file(seed: u64, old: u8) -> SimDisk {
 
 const WAL: &str = "member/wal/log";
 
-/// A disk with a durable log of 2048 bytes of 1.
+/// Creates a disk with a durable WAL segment that holds 2048 copies of the byte 1.
 fn disk_with_wal(seed: u64) -> SimDisk {
     let mut disk = disk(seed);
     disk.make_directory("member/wal").unwrap();
@@ -97,7 +97,7 @@ fn process_crash_keeps_unsynced_writes() {
     assert_eq!(content(&mut after, "f").unwrap()[100..110], [9; 10]);
     assert!(
         file.write_at(0, &[3]).is_err(),
-        "a dead process writes nothing"
+        "a crashed process must not be able to write"
     );
     assert!(before.create("g", 0).is_err());
     assert_eq!(content(&mut after, "f").unwrap()[0], 1);
@@ -161,7 +161,7 @@ fn retried_sync_succeeds_but_can_lose_data() {
         assert_eq!(
             content(&mut disk, "f").unwrap(),
             [2; 2048],
-            "the cache still shows it"
+            "the page cache still holds the write"
         );
         file.sync().unwrap();
         lost += usize::from(content(&mut disk.lose_power(), "f").unwrap() != [2; 2048]);
@@ -221,7 +221,7 @@ fn durable_copy_holds_synced_data_and_is_independent() {
     assert_eq!(content(&mut disk, "f").unwrap(), [2; 2048]);
 }
 
-/// Syncs the last sector of `f` once more, as it is.
+/// Rewrites the last sector of `f` with the same contents and syncs it.
 fn resync_last_sector(disk: &mut SimDisk) {
     let mut file = disk.open("f").unwrap();
     file.write_at(1536, &[7; 512]).unwrap();
@@ -265,7 +265,11 @@ fn lost_or_misdirected_write_shows_after_power_loss() {
         assert_eq!(content(&mut disk.durable_copy(), "f").unwrap()[0], 2);
         file.write_at(1024, &[3; 512]).unwrap();
         file.sync().unwrap();
-        assert_eq!(content(&mut disk, "f").unwrap()[0], 2, "the page cache");
+        assert_eq!(
+            content(&mut disk, "f").unwrap()[0],
+            2,
+            "the page cache still holds the write"
+        );
         let mut disk = disk.lose_power();
         let after = content(&mut disk, "f").unwrap();
         outcomes.insert(

@@ -1,8 +1,8 @@
-//! One run of a test, as text: the seed, and what of it is not as the seed says.
+//! Text encoding of a test case: a seed, plus the overrides that shrinking has applied.
 //!
 //! ```text
-//! 7                                       all that seed 7 draws
-//! 7,faults=3+9,plain=network,rounds=2     only two of its faults, a network that treats all messages alike, two rounds
+//! 7                                    seed 7 without overrides
+//! 7,faults=3+9,plain=network,rounds=2  only faults 3 and 9, fixed network latency, two rounds
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,20 +11,20 @@ use std::str::FromStr;
 
 use crate::decisions::{RandomSources, SOURCES};
 
-/// What of a cluster can be plain.
+/// Sources of randomness that `plain=` can replace with fixed values.
 pub(super) const FIXABLE_SOURCES: [&str; 2] = ["network", "disks"];
 const FAULTS_KEY: &str = "faults";
 const PLAIN_KEY: &str = "plain";
 
-/// What a run is made of.
+/// The inputs that determine one run of a test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Case {
     pub(super) seed: u64,
-    /// The drawn faults that strike, by their numbers; all of them where this is not said.
+    /// IDs of the random faults to inject, or `None` to inject all of them.
     pub(super) faults: Option<BTreeSet<u64>>,
-    /// What is left to chance.
+    /// The components that behave randomly in this run.
     pub(super) random_sources: RandomSources,
-    /// Numbers that the test draws, by their names, where they are not as the seed says.
+    /// Overrides for the values that `Cluster::draw` returns, by parameter name.
     pub(super) parameters: BTreeMap<String, u64>,
 }
 
@@ -39,7 +39,7 @@ impl From<u64> for Case {
     }
 }
 
-/// Whether a number of a test can have this name in the text of a case.
+/// Returns whether `name` can be used as a parameter name in the text encoding of a case.
 pub(super) fn is_valid_name(name: &str) -> bool {
     let is_word = |character: char| character.is_ascii_alphanumeric() || "_-.".contains(character);
     !name.is_empty() && name.chars().all(is_word) && name != FAULTS_KEY && name != PLAIN_KEY

@@ -1,4 +1,4 @@
-//! A test over many seeds. One that fails is repeated: for its page, and to make it smaller.
+//! Property-test driver: runs a test over many seeds, then shrinks and reports the first failure.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -15,51 +15,55 @@ use crate::budget;
 use crate::record::{Record, record};
 use crate::run::{ASSERTED, Failure, Panic, catch_panics};
 
-/// Smaller cases are looked for with as many events as one core simulates in this time.
+/// Time budget for shrinking. It is converted to the number of events that one core simulates in
+/// this time.
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
-/// And with so many runs, since a test may take longer than its cluster.
+/// Maximum number of runs during shrinking. The event budget alone does not account for time spent
+/// in the test's own code.
 const SHRINK_RUNS_MAX: u64 = 2_000;
-/// A new cluster has a leader long before that.
+/// How long to wait for a new cluster's first leader, in virtual time. An election takes far less.
 const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
-/// How often progress is shown.
+/// Minimum interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs a test with a new cluster, which has a leader, for each seed. The first seed with which it panics makes the check panic likewise, after
-/// it has left a page of the run, has looked for the smallest case that fails so, and has printed the command that repeats
-/// it.
+/// Runs `test` once per seed, each time on a new cluster that has already elected a leader.
+///
+/// If the test panics, `check` writes an HTML report, shrinks the failure to a minimal case, prints
+/// the command that reproduces it, and then propagates the panic.
 ///
 /// ```
 /// use quorate_sim::embedded;
 ///
-/// embedded::check("a_put_is_kept", 0..5, |cluster| {
+/// embedded::check("put_is_readable", 0..5, |cluster| {
 ///     cluster.inject_faults(std::time::Duration::from_secs(1));
 ///     let client = cluster.client();
 ///     cluster.block_on(async move {
 ///         if client.put("k", "v").await.is_ok() {
 ///             let found = client.get("k").await;
-///             assert!(found.is_err() || found.unwrap().is_some(), "it is gone");
+///             assert!(found.is_err() || found.unwrap().is_some(), "lost write");
 ///         }
 ///     });
 /// });
 /// ```
 ///
-/// The name stands in the command and in the folder of the page; each check of a program should have its own. The test must
-/// do the same whenever it is called with the same seed: nothing may be left from one call to the next, and neither the
-/// clock nor the order of a `HashMap` may matter. What the cluster does not decide, [`Cluster::draw`] can.
+/// `name` appears in the reproduction command and in the report's directory name, so it should be
+/// unique within a test binary. The test must be deterministic for a given seed: it must not keep
+/// state between calls, read a real clock or depend on `HashMap` iteration order. Use
+/// [`Cluster::draw`] for random test parameters.
 ///
-/// `QUORATE_SEEDS=0..10000` in the environment runs other seeds than those that the test names.
+/// Setting `QUORATE_SEEDS=0..10000` in the environment overrides `seeds`.
 pub fn check(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl Fn(&mut Cluster)) {
     check_seeds(name, seeds, |seed| test(&mut cluster_with_leader(seed)));
 }
 
-/// A cluster that has a leader.
+/// Creates a cluster with default options and runs it until it has elected a leader.
 fn cluster_with_leader(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed, Options::default());
     cluster.run_until(ELECTION_DEADLINE, |cluster| cluster.leader().is_some());
     cluster
 }
 
-/// Like [`check`], for a test that makes its clusters itself.
+/// Like [`check`], but passes the seed to `test`, which creates its own clusters.
 pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64)) {
     catch_panics();
     let test = Test { name, run: &test };
@@ -84,11 +88,11 @@ pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl 
     }
 }
 
-/// Runs one case of a test, as [`check`] has named it: for a test of what was wrong once.
+/// Runs `test` on a single case, in the format that [`check`] prints. Use it to keep a failure as a
+/// regression test.
 ///
 /// # Panics
-///
-/// As the test does, and if there is no such case.
+/// Panics if the test panics or if `case` cannot be parsed.
 pub fn check_case(name: &str, case: &str, test: impl Fn(&mut Cluster)) {
     catch_panics();
     let run = |seed| test(&mut cluster_with_leader(seed));
@@ -111,7 +115,7 @@ impl Test<'_> {
         }
     }
 
-    /// Runs a case as any test runs. Nothing if it holds.
+    /// Runs a case with normal panic output and no event limit. Returns `None` if the test passes.
     fn try_case(&self, case: Case) -> Option<(FailingRun, Payload)> {
         let (result, stats) = trial::run(&case, u64::MAX, false, || (self.run)(case.seed));
         let Panic { message, payload } = result.err()?;
@@ -124,7 +128,8 @@ impl Test<'_> {
         Some((failing, payload))
     }
 
-    /// Runs a case without a word. `None` if it holds, or goes on for too long.
+    /// Runs a case with panic output suppressed. Returns `None` if the test passes or exceeds
+    /// `events_max`.
     fn run_quietly(&self, case: &Case, events_max: u64) -> Option<FailingRun> {
         let (result, stats) = trial::run(case, events_max, true, || (self.run)(case.seed));
         let panic = result
@@ -153,7 +158,7 @@ impl Test<'_> {
                 self.run_quietly(case, events_max)
             },
             is_exhausted: &|| budget::spent() >= end || runs.get() >= SHRINK_RUNS_MAX,
-            // Who does not want to wait has the smallest run so far.
+            // Print the smallest case so far, so that the user can stop shrinking early.
             on_progress: &|failing| {
                 if last_progress.get().elapsed() >= PROGRESS_INTERVAL {
                     last_progress.set(Instant::now());
@@ -165,7 +170,8 @@ impl Test<'_> {
         shrinker.shrink(failing.clone())
     }
 
-    /// Leaves a page at once, and a better one when a smaller case was found; then panics as the test did.
+    /// Writes an HTML report immediately, replaces it once the failure is minimized, and then
+    /// propagates the test's panic.
     fn report(
         &self,
         first: &FailingRun,
@@ -189,7 +195,8 @@ impl Test<'_> {
             record,
         };
         match report(first, &record).write_files() {
-            // Tests are silent until they have ended, and that may take a while.
+            // Write to stderr directly: the test harness captures `eprintln!` until the test ends,
+            // and shrinking can take a while.
             Ok(path) => {
                 let path = path.display();
                 let seed = first.case.seed;
@@ -220,7 +227,8 @@ impl Test<'_> {
     }
 }
 
-/// What a panic said, even if another hook listened.
+/// Builds a `Failure` from the message that the panic hook captured. Falls back to the panic
+/// payload if a different hook was installed.
 fn failure(message: String, payload: &Payload) -> Failure {
     let text = || {
         let owned = payload.downcast_ref::<String>().cloned();

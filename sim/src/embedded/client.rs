@@ -1,4 +1,4 @@
-//! What the program under test holds: a client of all members.
+//! The client API that code under test uses to access the simulated cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -23,17 +23,18 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use super::{CallResult, ClientRequest, Outcome, State};
 use crate::record::{EventKind, EventLocation};
 
-/// After every member was asked in vain.
+/// Delay before retrying once every member has been tried without success.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Why a call has no answer.
+/// The error of a failed client call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// No member took it: nothing was done.
+    /// No member accepted the request, so it had no effect.
     NotSent,
-    /// It is not known whether it was done.
+    /// The outcome is unknown, for example after a timeout. The request may or may not have taken
+    /// effect.
     Unknown,
-    /// The cluster refused it; nothing was done.
+    /// The cluster rejected the request, so it had no effect.
     Refused(RequestError),
 }
 
@@ -51,16 +52,18 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// A client. A call goes to the member in use; one that is not there is left for the next. A change that may have
-/// been sent is never sent again.
+/// A client of the simulated cluster.
+///
+/// The client sends requests to one member and fails over to the next when that member is
+/// unavailable. It never retries a write that may have taken effect.
 pub struct Client {
     pub(super) state: Rc<RefCell<State>>,
     member: Cell<usize>,
-    /// Counts from 1.
+    /// One-based client number, shown in reports.
     number: usize,
 }
 
-/// The future of one call.
+/// A future that resolves to the result of one request or timer.
 struct Call {
     state: Rc<RefCell<State>>,
     slot: u64,
@@ -71,7 +74,10 @@ impl Future for Call {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
         let mut state = self.state.borrow_mut();
-        let slot = state.calls.get_mut(&self.slot).expect("it is open");
+        let slot = state
+            .calls
+            .get_mut(&self.slot)
+            .expect("a call's slot exists until the call is dropped");
         match slot.result.clone() {
             Some(result) => Poll::Ready(result),
             None => {
@@ -115,7 +121,8 @@ impl Client {
         self.member.set((self.member.get() + 1) % members);
     }
 
-    /// Asks member after member. What changes nothing may be asked again after no answer came.
+    /// Sends a request, failing over between members until one responds or the attempts run out.
+    /// After an unknown outcome, only an idempotent request is retried.
     pub(super) async fn call(&self, request: ClientRequest, is_idempotent: bool) -> CallResult {
         let members = self.state.borrow().members.len();
         let mut last_error = Error::NotSent;
@@ -123,7 +130,8 @@ impl Client {
             match self.send(request.clone()).await {
                 Err(Error::NotSent) => {}
                 Err(Error::Unknown) if is_idempotent => last_error = Error::Unknown,
-                // One that was removed and has not heard of it would never answer: the next call goes elsewhere.
+                // Use another member for the next call: a member that is unaware of its own removal
+                // would never respond.
                 Err(Error::Unknown) => {
                     self.switch_member();
                     return Err(Error::Unknown);
@@ -148,20 +156,20 @@ impl Client {
         }
     }
 
-    /// Waits in virtual time.
+    /// Sleeps for the given amount of virtual time.
     pub async fn sleep(&self, time: Duration) {
         let state = Rc::clone(&self.state);
         let slot = state.borrow_mut().wake_after(time);
-        // It only ever comes.
+        // A timer cannot fail.
         let _ = Call { state, slot }.await;
     }
 
-    /// Virtual time since the beginning.
+    /// Returns the virtual time elapsed since the cluster was created.
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.state.borrow().now_ns)
     }
 
-    /// Writes a remark onto the page of a failing run, at this time and this client.
+    /// Adds a note to this client's timeline in the HTML report of a failing run.
     pub fn note(&self, text: impl Into<String>) {
         let location = EventLocation::Client(self.number);
         self.state
@@ -169,7 +177,7 @@ impl Client {
             .record_event(location, || EventKind::Remarks(text.into()));
     }
 
-    /// Reads a key; linearizable.
+    /// Performs a linearizable read of one key.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, Error> {
         let range = pb::RangeRequest {
             key: key.into(),
@@ -178,7 +186,7 @@ impl Client {
         Ok(self.range(range).await?.kvs.pop())
     }
 
-    /// Reads a range; linearizable.
+    /// Performs a linearizable read of a key range.
     pub async fn range(&self, range: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         match self.call(ClientRequest::Read(range), true).await? {
             Outcome::Range(response) => Ok(response),
@@ -186,12 +194,12 @@ impl Client {
         }
     }
 
-    /// Writes a key; gives the revision.
+    /// Writes a key and returns the revision of the write.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Error> {
         self.put_with_lease(key, value, 0).await
     }
 
-    /// Writes a key that goes with a lease.
+    /// Writes a key attached to a lease, and returns the revision of the write.
     pub async fn put_with_lease(
         &self,
         key: impl Into<Bytes>,
@@ -214,7 +222,8 @@ impl Client {
         }
     }
 
-    /// Writes a key if its mod revision is still this one, 0 for a key that does not exist. Says whether it did.
+    /// Compare-and-swap: writes a key only if its mod revision equals `mod_revision`, where 0 means
+    /// that the key does not exist. Returns whether the key was written.
     pub async fn put_if_unchanged(
         &self,
         key: impl Into<Bytes>,
@@ -243,7 +252,7 @@ impl Client {
         Ok(self.txn(txn).await?.succeeded)
     }
 
-    /// Carries out a transaction.
+    /// Executes a transaction.
     pub async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
         let request = pb::InternalRaftRequest {
             txn: Some(txn),
@@ -268,7 +277,7 @@ impl Client {
         self.propose(request).await.map(drop)
     }
 
-    /// Grants a lease under an id of the caller's.
+    /// Grants a lease with a caller-chosen ID.
     pub async fn grant(&self, id: i64, ttl_seconds: i64) -> Result<(), Error> {
         let request = pb::InternalRaftRequest {
             lease_grant: Some(pb::LeaseGrantRequest {
@@ -280,7 +289,7 @@ impl Client {
         self.propose(request).await.map(drop)
     }
 
-    /// Ends a lease, and deletes its keys.
+    /// Revokes a lease, which deletes its keys.
     pub async fn revoke(&self, id: i64) -> Result<(), Error> {
         let request = pb::InternalRaftRequest {
             lease_revoke: Some(pb::LeaseRevokeRequest { id }),
@@ -289,7 +298,7 @@ impl Client {
         self.propose(request).await.map(drop)
     }
 
-    /// Renews a lease. Only the leader can: members are asked in turn.
+    /// Renews a lease. Only the leader can renew leases, so the client tries each member in turn.
     pub async fn keep_alive(&self, id: i64) -> Result<(), Error> {
         let request = ClientRequest::Other(Request::LeaseRenew(LeaseId(id)));
         match self.call(request, true).await? {
@@ -298,7 +307,8 @@ impl Client {
         }
     }
 
-    /// Follows a range of keys from a revision on, over all crashes of members.
+    /// Watches a key range from `start_revision`. The watch reconnects and resumes when its member
+    /// crashes. If the next revision has been compacted, it skips ahead to the compact revision.
     pub fn watch(
         &self,
         key: impl Into<Bytes>,
@@ -320,19 +330,20 @@ impl Client {
     }
 }
 
-/// A watch, over all the members that it has been at.
+/// A watch that automatically resumes on a running member after a crash.
 pub struct Watch {
     state: Rc<RefCell<State>>,
-    /// With the revision to go on from.
+    /// The request that creates the watch. Its start revision advances as events arrive, so that a
+    /// reconnect resumes at the right point.
     request: pb::WatchCreateRequest,
-    /// The member, the life of its process, and the stream.
+    /// The current connection: member index, process incarnation and watch stream.
     connection: Option<(usize, u64, StreamId)>,
     events: VecDeque<Event>,
     number: usize,
 }
 
 impl Watch {
-    /// The next event.
+    /// Waits for the next watch event.
     pub async fn next(&mut self) -> Event {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -341,14 +352,15 @@ impl Watch {
             let state = Rc::clone(&self.state);
             let has_progress = poll_fn(|context| self.poll(context)).await;
             if !has_progress {
-                // No member is there to watch at.
+                // No member is running, so wait before reconnecting.
                 let slot = state.borrow_mut().wake_after(RETRY_DELAY);
                 let _ = Call { state, slot }.await;
             }
         }
     }
 
-    /// Ready with whether there is something new to look at.
+    /// Connects if necessary and polls for a watch response. Resolves to `true` after a response,
+    /// or to `false` if no member is running.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.state.borrow_mut();
         let now = Time(state.now_ns);
@@ -363,7 +375,10 @@ impl Watch {
                 return Poll::Ready(false);
             };
             let incarnation = state.members[member].incarnation();
-            let process = state.members[member].process.as_mut().expect("it is up");
+            let process = state.members[member]
+                .process
+                .as_mut()
+                .expect("the chosen member is running");
             let stream = process.hub.open(now);
             let create = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
@@ -373,8 +388,11 @@ impl Watch {
                 .handle(now, stream, create, &process.node.view());
             self.connection = Some((member, incarnation, stream));
         }
-        let (member, _, stream) = self.connection.expect("it was just set");
-        let process = state.members[member].process.as_mut().expect("it is up");
+        let (member, _, stream) = self.connection.expect("the watch is connected");
+        let process = state.members[member]
+            .process
+            .as_mut()
+            .expect("the connected member is running");
         let Some(response) = process.hub.next(stream, &process.node.view()) else {
             process.watchers.push(context.waker().clone());
             let now_ns = state.now_ns;

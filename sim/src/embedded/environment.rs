@@ -1,16 +1,17 @@
-//! What the environment asks of the tests that run: one case again, or other seeds.
+//! Reads the environment variables that reproduce one test case or override a test's seeds.
 
 use std::env;
 use std::ops::Range;
 
 use super::case::Case;
 
-/// `NAME:CASE` for a check, `SEED` for a test that makes its clusters itself.
+/// Environment variable that selects the run to reproduce: `NAME:CASE` for a test that uses
+/// `check`, or `SEED` for a test that creates its cluster directly.
 pub(super) const CASE: &str = "QUORATE_CASE";
-/// Seeds for all checks, such as `0..10000`.
+/// Environment variable that overrides the seed range of every `check`, such as `0..10000`.
 const SEEDS: &str = "QUORATE_SEEDS";
 
-/// The case of this check that is wanted, and no other.
+/// Returns the case that `QUORATE_CASE` selects, if the variable names this check.
 pub(super) fn case(check: &str) -> Option<Case> {
     let text = env::var(CASE).ok()?;
     let (name, case) = text.rsplit_once(':')?;
@@ -18,12 +19,13 @@ pub(super) fn case(check: &str) -> Option<Case> {
     parsed.map(|case| case.unwrap_or_else(|error| panic!("{CASE}={text}: {error}")))
 }
 
-/// Whether a page is wanted of a cluster with this seed that no check makes.
+/// Returns whether `QUORATE_CASE` requests an HTML report for a cluster that was created with this
+/// seed outside of `check`.
 pub(super) fn wants_report(seed: u64) -> bool {
     env::var(CASE).is_ok_and(|text| text.parse() == Ok(seed))
 }
 
-/// The seeds that are wanted in the place of the test's own.
+/// Returns the seed range in `QUORATE_SEEDS`, which replaces the seeds given in the test.
 pub(super) fn seeds() -> Option<Range<u64>> {
     let text = env::var(SEEDS).ok()?;
     let range = text.split_once("..").and_then(|(first, end)| {

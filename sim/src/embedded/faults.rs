@@ -1,6 +1,8 @@
-//! Faults that the seed draws. Each has a number, by which a check can leave it out, and an end.
+//! Random fault injection for the embedded cluster. Each fault has a finite duration and an ID,
+//! which the shrinker uses to disable it.
 //!
-//! A fault that does not strike is drawn all the same, so that the others stay as they are.
+//! A disabled fault still consumes its random values, so that disabling it does not change the
+//! other faults.
 
 use std::time::Duration;
 
@@ -8,19 +10,21 @@ use super::{Cluster, Event, State, trial};
 use crate::cause::fault_label;
 use crate::record::{EventKind, EventLocation};
 
-/// How long most faults last, in the mean.
+/// Mean duration of a fault that targets a member.
 const MEAN_DURATION_NS: u64 = 500_000_000;
-/// A task stands still for so many times longer: a lease should end meanwhile.
+/// How many times longer a task pause lasts than other faults, so that a lease can expire during
+/// the pause.
 const TASK_PAUSE_FACTOR: u64 = 4;
 
-/// Partitions that the test wanted have numbers below this.
+/// Partitions that the test creates get fault IDs counting down from this value, apart from the IDs
+/// of random faults.
 const SCRIPTED_FAULT_ID_MAX: usize = usize::MAX;
 
-/// What goes wrong, and with which member or task.
+/// A random fault and its target.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
     kind: Kind,
-    /// A member, or a task.
+    /// Index of the affected member, or of the affected task for `Kind::TaskPause`.
     target: usize,
 }
 
@@ -34,7 +38,8 @@ enum Kind {
 }
 
 impl Kind {
-    /// As scenarios call it.
+    /// Returns the name of this fault kind, which matches scenario files where they have the same
+    /// fault.
     fn name(self) -> &'static str {
         match self {
             Self::Crash => "crash",
@@ -47,20 +52,22 @@ impl Kind {
 }
 
 impl Cluster {
-    /// From now on a member crashes or loses its power now and then, and comes back after a while; never a majority at
-    /// once.
+    /// Starts injecting random crashes and power losses, at a mean interval of `every`. Each member
+    /// restarts after a random delay, and these faults never take down a majority.
     pub fn inject_crashes(&mut self, every: Duration) {
         self.start_random_faults(every, false);
     }
 
-    /// From now on something goes wrong now and then: a member crashes, loses its power, stands still or is cut off from
-    /// the others, never a majority at once; or one of your tasks stands still for seconds, as a process does that
-    /// swaps or collects garbage. Each fault ends after a while.
+    /// Starts injecting random faults, at a mean interval of `every`. Each fault ends after a
+    /// random duration.
+    ///
+    /// A fault crashes, powers off, pauses or isolates a member, but never a majority at once. A
+    /// fault can also pause one of your tasks for seconds, as swapping or garbage collection would.
     pub fn inject_faults(&mut self, every: Duration) {
         self.start_random_faults(every, true);
     }
 
-    /// Ends all drawn faults, and draws no more.
+    /// Ends all active random faults and stops injecting new ones.
     pub fn end_faults(&mut self) {
         let mut state = self.state.borrow_mut();
         state.fault_interval = None;
@@ -79,7 +86,7 @@ impl Cluster {
 }
 
 impl State {
-    /// Cuts members off from the others, as the test wants it.
+    /// Cuts all links between the members in `inside` and the other members.
     pub(super) fn partition(&mut self, inside: &[usize]) {
         for from in 0..self.members.len() {
             for to in 0..self.members.len() {
@@ -97,7 +104,7 @@ impl State {
         }
     }
 
-    /// Ends all partitions that the test wanted.
+    /// Heals all partitions that the test created. Random partition faults stay in effect.
     pub(super) fn heal(&mut self) {
         self.cut_links.clear();
         for member in std::mem::take(&mut self.partitioned) {
@@ -115,7 +122,8 @@ impl State {
         }
     }
 
-    /// It is time for a fault.
+    /// Samples the next random fault, injects it if it is enabled and its target is eligible, and
+    /// schedules the following one.
     pub(super) fn inject_next_fault(&mut self) {
         if self.fault_interval.is_none() {
             return;
@@ -221,7 +229,8 @@ impl State {
         }
     }
 
-    /// Where it is shown. A task is known by the client that it uses.
+    /// Returns where reports show the fault. A paused task appears under the client that it last
+    /// used.
     fn location_of(&self, fault: Fault) -> EventLocation {
         match fault.kind {
             Kind::TaskPause => {

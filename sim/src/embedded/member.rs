@@ -1,4 +1,5 @@
-//! A member: its disk, and the process on it while there is one. What the server's threads do, an event at a time.
+//! Simulated driver for one member of the embedded cluster: its disk and its process. The work of
+//! the server's threads runs here as discrete events.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -23,28 +24,28 @@ use super::{ClientRequest, Error, Event, Outcome, State, classify_error};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream, mix};
 
-/// The wall clock when a cluster begins.
+/// Wall-clock time at the start of the simulation, in Unix milliseconds.
 const START_UNIX_MS: u64 = 1_700_000_000_000;
-/// Small, so that a short test has several.
+/// WAL segment size. It is small so that even a short test uses several segments.
 const SEGMENT_BYTES: u64 = 256 << 10;
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 10;
-/// How long a checkpoint takes: the log grows meanwhile.
+/// Time to write a checkpoint. The WAL keeps growing in the meantime.
 const CHECKPOINT_NS: u64 = 50_000_000;
-/// Why its disk never refuses.
+/// `expect` message for disk writes. The embedded cluster injects no disk errors.
 pub(super) const WRITES_SUCCEED: &str = "writes to a simulated disk without faults cannot fail";
-/// Why it can always be read.
+/// `expect` message for recovery. The embedded cluster injects no disk corruption.
 const SYNCED_DATA_SURVIVES: &str = "a simulated disk without faults keeps all fsynced data";
 
 pub(super) struct Member {
     pub(super) id: MemberId,
     pub(super) disk: SimDisk,
-    /// Counts its processes.
+    /// Incremented whenever the process exits, so that events for an earlier process are ignored.
     incarnation: u64,
     pub(super) process: Option<Process>,
     pub(super) is_paused: bool,
-    /// Its machine was taken away.
+    /// Whether the machine has been permanently removed.
     pub(super) is_retired: bool,
-    /// What was due while it stood still.
+    /// Events that came due while the member was paused. They run when it resumes.
     deferred: Vec<Event>,
 }
 
@@ -52,20 +53,22 @@ pub(super) struct Process {
     pub(super) node: Node,
     replica: Replica<SimDisk>,
     pub(super) hub: Hub,
-    /// Packs all that is in its store.
+    /// Compresses every value in the store, regardless of size, so that small tests exercise
+    /// compression.
     compressor: Compressor,
     inbox: Vec<Input>,
-    /// When its next turn is.
+    /// Time of the node's next scheduled step.
     next_step_ns: Option<u64>,
     wal_work: Vec<Work>,
-    /// Whether a batch is written, and not yet synced.
+    /// Whether a WAL batch has been appended and is waiting for its fsync.
     is_syncing: bool,
     /// The checkpoint that is being written.
     checkpoint: Option<Box<Job>>,
     ids: RequestIds,
-    /// The calls that it has not answered.
+    /// Client requests awaiting a response: the call's slot and, for a read, the range to serve
+    /// once ReadIndex completes.
     pending: BTreeMap<Ticket, (u64, Option<pb::RangeRequest>)>,
-    /// Watches that wait for something to happen.
+    /// Wakers of the watches that are waiting for a response from this member.
     pub(super) watchers: Vec<Waker>,
 }
 
@@ -87,7 +90,7 @@ impl Member {
         self.process.is_some()
     }
 
-    /// Tells its processes apart.
+    /// Returns a counter that distinguishes this member's successive processes.
     pub(super) fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -103,7 +106,7 @@ impl State {
         Time(self.now_ns)
     }
 
-    /// Starts a process on a machine that has none.
+    /// Starts a member's process, unless it is already running or the machine is retired.
     pub(super) fn boot(&mut self, index: usize) {
         if self.members[index].is_up() || self.members[index].is_retired {
             return;
@@ -145,7 +148,8 @@ impl State {
         self.schedule_step(index, self.now_ns);
     }
 
-    /// What the server's bootstrap does: the log and the image that are there, or a new log.
+    /// Recovers from the WAL and checkpoint on the member's disk, or creates a new WAL, as the
+    /// server does at startup.
     fn open_data_directory(&self, index: usize) -> (Recovered, Replica<SimDisk>) {
         let member = &self.members[index];
         let options = wal::Options {
@@ -207,7 +211,7 @@ impl State {
         }
     }
 
-    /// Ends a process; with `power`, its machine's power goes with it.
+    /// Kills a member's process. With `lose_power`, unsynced writes may also be lost.
     pub(super) fn end_process(&mut self, index: usize, lose_power: bool) {
         if self.members[index].is_up() {
             self.record_exit(index, lose_power);
@@ -238,7 +242,8 @@ impl State {
         }
     }
 
-    /// The process of an event, unless it is gone. One that stands still gets the event later.
+    /// Returns the process that should handle `event`. Returns `None` if that process has exited,
+    /// or if it is paused, in which case the event is deferred.
     fn runnable_process(
         &mut self,
         index: usize,
@@ -263,7 +268,7 @@ impl State {
         }
     }
 
-    /// Makes sure that a turn comes at this time or before.
+    /// Schedules a node step at `at_ns`, unless one is already scheduled no later.
     pub(super) fn schedule_step(&mut self, index: usize, at_ns: u64) {
         let (now_ns, incarnation) = (self.now_ns, self.members[index].incarnation);
         let Some(process) = &mut self.members[index].process else {
@@ -290,7 +295,7 @@ impl State {
             return;
         };
         if process.next_step_ns.is_none_or(|planned| planned > now_ns) {
-            return; // Another turn came first, and has taken everything.
+            return; // An earlier step has superseded this one.
         }
         process.next_step_ns = None;
         let inputs = std::mem::take(&mut process.inbox);
@@ -344,19 +349,20 @@ impl State {
                 self.end_process(index, false);
                 self.members[index].is_retired = true;
             }
-            // Links are always there.
+            // The embedded cluster does not model connections, so every peer is reported as active.
             Output::Peers(peers) => {
                 for peer in peers {
                     let (member, is_active) = (peer.member, true);
                     self.push_input(index, Input::PeerActivity { member, is_active });
                 }
             }
-            // Watches look at the store after each turn.
+            // Other outputs need no action: watches read the store after every step.
             _ => {}
         }
     }
 
-    /// The hub follows the store, and the next turn comes at the deadline.
+    /// Advances the member's watches to the current store state, and schedules the next step at the
+    /// node's deadline.
     fn serve_watches(&mut self, index: usize) {
         let (now, now_ns) = (self.now(), self.now_ns);
         let Some(process) = &mut self.members[index].process else {
@@ -396,7 +402,7 @@ impl State {
         if is_cut {
             return;
         }
-        let message = Message::decode(bytes.clone()).expect("it was encoded");
+        let message = Message::decode(bytes.clone()).expect("the sender encoded a valid message");
         let from = self.members[from].id;
         self.push_input(to, Input::Receive { from, message });
     }
@@ -420,7 +426,8 @@ impl State {
         self.schedule(ns, event);
     }
 
-    /// Appends all that waits; then, after the time of a sync, makes it durable and says so.
+    /// Runs the next stage of a WAL group commit. The first stage appends all queued writes. The
+    /// second, one fsync latency later, makes them durable and notifies the node.
     pub(super) fn run_wal_stage(&mut self, index: usize, incarnation: u64) {
         let event = Event::Wal {
             member: index,
@@ -475,13 +482,17 @@ impl State {
         let Some(process) = self.runnable_process(index, incarnation, event) else {
             return;
         };
-        let job = process.checkpoint.take().expect("one was wanted");
+        let job = process
+            .checkpoint
+            .take()
+            .expect("a checkpoint event has a pending job");
         self.record_checkpoint(index, job.index().0);
         let (_, completion) = replica::write_checkpoint(&mut disk, *job);
         self.push_input(index, completion);
     }
 
-    /// A call arrives. A process that is not there refuses it at once; nothing was done.
+    /// Passes a client request to a member. If the member is down, the call fails with
+    /// `Error::NotSent` without waiting for the timeout.
     pub(super) fn on_request_arrival(
         &mut self,
         index: usize,
@@ -528,7 +539,7 @@ impl State {
             return;
         };
         let Some((slot, read)) = process.pending.remove(&ticket) else {
-            return; // The node's own.
+            return; // The node issued this request itself, so no client is waiting.
         };
         let call_result = match (result, read) {
             (Err(error), _) => Err(classify_error(error)),

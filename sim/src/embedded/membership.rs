@@ -1,4 +1,5 @@
-//! Clusters whose members change: machines for new members, and the changes that a client asks for.
+//! Membership changes in the embedded cluster: adding and retiring machines, and the client's
+//! member API.
 
 use quorate_core::boundary::{MembersChange, Request, Response};
 use quorate_core::checkpoint::MemberRecord;
@@ -11,30 +12,33 @@ use super::member::Member;
 use super::{ClientRequest, Cluster, Outcome, State};
 
 impl Cluster {
-    /// A machine for one more member, switched off. [`Client::add_member`] adds it to the cluster, and then
-    /// [`Cluster::restart`] turns it on.
+    /// Adds a powered-off machine for a new member, and returns its index. Call
+    /// [`Client::add_member`] to add the member to the cluster, then [`Cluster::restart`] to start
+    /// it.
     pub fn add_machine(&mut self) -> usize {
         self.state.borrow_mut().add_machine()
     }
 
-    /// Takes a machine away for ever, with its disk: that of a member which was removed, or will be.
+    /// Permanently shuts down a machine and discards its disk. Use this for a member that has been
+    /// or will be removed.
     pub fn retire(&mut self, member: usize) {
         let mut state = self.state.borrow_mut();
         state.end_process(member, true);
         state.members[member].is_retired = true;
     }
 
-    /// Whether a member runs.
+    /// Returns whether the member's process is running.
     pub fn is_up(&self, member: usize) -> bool {
         self.state.borrow().members[member].is_up()
     }
 
-    /// How many snapshots members have installed so far.
+    /// Returns the total number of snapshots that members have installed.
     pub fn snapshots_installed(&self) -> u64 {
         self.state.borrow().snapshots_installed
     }
 
-    /// What a member says of itself, for people; `None` if there is no such machine.
+    /// Returns a human-readable summary of a member's Raft status, or `None` if there is no such
+    /// machine.
     pub fn describe(&self, member: usize) -> Option<String> {
         let state = self.state.borrow();
         let Some(process) = &state.members.get(member)?.process else {
@@ -55,7 +59,8 @@ impl Cluster {
         ))
     }
 
-    /// A hash over everything that a member has, with the revision that it is at; `None` while it does not run.
+    /// Returns a member's current revision and the `HashKV` hash of its store, or `None` if the
+    /// member is not running.
     pub fn content(&self, member: usize) -> Option<(i64, u32)> {
         let state = self.state.borrow();
         let view = state.members[member].process.as_ref()?.node.view();
@@ -77,7 +82,7 @@ impl State {
 }
 
 impl Client {
-    /// Adds a member as a voter, or as a learner that hears everything and has no vote.
+    /// Adds a member to the cluster as a voter, or as a non-voting learner.
     pub async fn add_member(&self, member: usize, is_learner: bool) -> Result<(), Error> {
         let record = MemberRecord {
             id: self.id_of(member),
@@ -88,13 +93,13 @@ impl Client {
         self.change_members(MembersChange::Add(record)).await
     }
 
-    /// Makes a learner a voter. It must have most of the log.
+    /// Promotes a learner to a voter. The learner must have nearly caught up with the leader's log.
     pub async fn promote_member(&self, member: usize) -> Result<(), Error> {
         let id = self.id_of(member);
         self.change_members(MembersChange::Promote(id)).await
     }
 
-    /// Removes a member for ever.
+    /// Permanently removes a member from the cluster.
     pub async fn remove_member(&self, member: usize) -> Result<(), Error> {
         let id = self.id_of(member);
         self.change_members(MembersChange::Remove(id)).await
@@ -113,7 +118,7 @@ impl Client {
     }
 }
 
-/// Whether a change of the members was refused, so that nothing was done.
+/// Returns whether `error` means that a membership change was rejected and had no effect.
 pub(super) fn is_membership_rejection(error: &RequestError) -> bool {
     use RequestError::{
         LearnerNotReady, MemberExist, MemberNotEnoughStarted, MemberNotFound, MemberNotLearner,

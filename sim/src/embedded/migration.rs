@@ -12,7 +12,8 @@ use super::{Cluster, Options};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster that grew from one member to three through learners, as kubeadm grows it.
+/// Returns a cluster that grew from one member to three by adding and promoting learners, as
+/// kubeadm does.
 fn cluster_grown_through_learners(seed: u64) -> Cluster {
     let options = Options {
         members: 1,
@@ -21,11 +22,11 @@ fn cluster_grown_through_learners(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed, options);
     for _ in 0..2 {
         let member = cluster.add_machine();
-        // An addition is rejected until all links have been up for five seconds.
+        // The leader rejects a new member until all peer connections have been up for five seconds.
         cluster.run_for(10 * SECOND);
         let client = cluster.client();
         let added = cluster.block_on(async move { client.add_member(member, true).await });
-        added.expect("a healthy cluster");
+        added.expect("a healthy cluster accepts a learner");
         cluster.restart(member);
         cluster.run_for(5 * SECOND);
         let client = cluster.client();
@@ -35,7 +36,7 @@ fn cluster_grown_through_learners(seed: u64) -> Cluster {
             }
         });
     }
-    // Enough for a checkpoint.
+    // Write enough data to trigger a checkpoint.
     write(&mut cluster, 30);
     cluster.run_for(SECOND);
     cluster
@@ -54,7 +55,9 @@ fn write(cluster: &mut Cluster, count: usize) {
 fn rewrite_checkpoint(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
     let state = cluster.state.borrow();
     let mut disk = state.members[0].disk.clone();
-    let file = disk.read_file(DATABASE).expect("a checkpoint");
+    let file = disk
+        .read_file(DATABASE)
+        .expect("the member has written a checkpoint");
     let checkpoint::Loaded { mut contents, rows } = checkpoint::load(file).unwrap();
     let rows: Vec<_> = rows.map(Result::unwrap).collect();
     contents.storage_version = None;
@@ -81,7 +84,7 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
         let isolated = leaders(&cluster);
         assert!(
             matches!(isolated[..], [1 | 2]),
-            "seed {seed}: {isolated:?} lead"
+            "seed {seed}: the leaders are {isolated:?}"
         );
 
         // Power losses hit before, during and after the checkpoint that replaces the file.

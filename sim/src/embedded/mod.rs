@@ -1,35 +1,38 @@
-//! A real Quorate cluster inside your own test: in one thread, in virtual time, from a seed.
+//! Deterministic simulation of a Quorate cluster inside your own test: single-threaded, in virtual
+//! time, and reproducible from a seed.
 //!
 //! ```text
-//!   your tasks ─► Client ─► members: Node, log, checkpoints on a SimDisk ─► each other, over links that delay
-//!        ▲                                    │
-//!        └── answers, watch events, time ─────┘      crash, power loss, pause, partition: yours to order, or drawn
+//!   your tasks ─► Client ─► members (Node, WAL and checkpoints on a SimDisk) ◄─► network
+//!        ▲                      │
+//!        └── responses, watch ──┘     faults, scripted or random:
+//!            events, timers           crash, power loss, pause, partition
 //! ```
 //!
-//! What runs in a member is the code that ships (consensus, log, recovery, store, leases, watches). A [`Cluster`] owns the
-//! time: nothing happens unless one of its `run_` functions runs, and a minute of cluster time takes milliseconds. The
-//! program under test is written as ordinary `async` functions that use a [`Client`] and are given to
-//! [`Cluster::spawn`]. A seed decides every delay and every drawn fault, so that a seed that shows a bug shows it again.
+//! Each member runs the production code for consensus, the WAL, recovery, the store, leases and
+//! watches. A [`Cluster`] owns the clock: time advances only inside its `run_` methods and
+//! [`Cluster::block_on`], and a simulated minute takes milliseconds. Write the code under test as
+//! ordinary `async` functions that use a [`Client`], and pass them to [`Cluster::spawn`]. The seed
+//! determines every delay and every random fault, so a failing seed always fails again.
 //!
-//! # A bug that it finds
-//!
-//! Two workers count in one key. The first version reads, adds and writes; the second writes only if the other has not:
+//! # Example: finding a lost update
+//! Two workers increment a counter. The first version uses a plain read-modify-write, and the
+//! second uses compare-and-swap:
 //!
 //! ```
 //! use quorate_sim::embedded::{Client, Cluster, Error, Options};
 //!
-//! /// Adds one, not minding anybody else.
-//! async fn add_carelessly(client: &Client) -> Result<bool, Error> {
+//! /// Increments the counter without guarding against concurrent writers.
+//! async fn increment_unguarded(client: &Client) -> Result<bool, Error> {
 //!     let count = client.get("count").await?.map_or(0, |kv| number(&kv.value));
 //!     client.put("count", (count + 1).to_string()).await?;
 //!     Ok(true)
 //! }
 //!
-//! /// Adds one, unless the other worker did meanwhile.
-//! async fn add_carefully(client: &Client) -> Result<bool, Error> {
-//!     let known = client.get("count").await?;
-//!     let count = known.as_ref().map_or(0, |kv| number(&kv.value));
-//!     let revision = known.map_or(0, |kv| kv.mod_revision);
+//! /// Increments the counter unless another writer changed it after the read.
+//! async fn increment_with_cas(client: &Client) -> Result<bool, Error> {
+//!     let current = client.get("count").await?;
+//!     let count = current.as_ref().map_or(0, |kv| number(&kv.value));
+//!     let revision = current.map_or(0, |kv| kv.mod_revision);
 //!     client.put_if_unchanged("count", (count + 1).to_string(), revision).await
 //! }
 //!
@@ -37,41 +40,43 @@
 //!     std::str::from_utf8(bytes).unwrap().parse().unwrap()
 //! }
 //!
-//! /// Whether the count is at least the number of additions that succeeded, and at most that of those that may have.
-//! fn counts_right(seed: u64, careful: bool) -> bool {
+//! /// Returns whether the counter includes every acknowledged increment, and otherwise only
+//! /// increments whose outcome is unknown.
+//! fn count_is_correct(seed: u64, use_cas: bool) -> bool {
 //!     let mut cluster = Cluster::new(seed, Options::default());
-//!     let sums = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
+//!     let totals = std::rc::Rc::new(std::cell::Cell::new((0, 0)));
 //!     for _ in 0..2 {
-//!         let (client, sums) = (cluster.client(), sums.clone());
+//!         let (client, totals) = (cluster.client(), totals.clone());
 //!         cluster.spawn(async move {
 //!             for _ in 0..10 {
-//!                 let added = match careful {
-//!                     true => add_carefully(&client).await,
-//!                     false => add_carelessly(&client).await,
+//!                 let result = match use_cas {
+//!                     true => increment_with_cas(&client).await,
+//!                     false => increment_unguarded(&client).await,
 //!                 };
-//!                 let (sure, maybe) = sums.get();
-//!                 match added {
-//!                     Ok(true) => sums.set((sure + 1, maybe)),
-//!                     Err(Error::Unknown) => sums.set((sure, maybe + 1)),
+//!                 let (acknowledged, unknown) = totals.get();
+//!                 match result {
+//!                     Ok(true) => totals.set((acknowledged + 1, unknown)),
+//!                     Err(Error::Unknown) => totals.set((acknowledged, unknown + 1)),
 //!                     Ok(false) | Err(_) => {}
 //!                 }
 //!             }
 //!         });
 //!     }
-//!     cluster.crash_now_and_then(std::time::Duration::from_secs(2));
+//!     cluster.inject_crashes(std::time::Duration::from_secs(2));
 //!     cluster.run_until_idle(std::time::Duration::from_secs(300));
 //!     let client = cluster.client();
 //!     let count = cluster.block_on(async move { client.get("count").await }).unwrap();
 //!     let count = count.map_or(0, |kv| number(&kv.value));
-//!     let (sure, maybe) = sums.get();
-//!     (sure..=sure + maybe).contains(&count)
+//!     let (acknowledged, unknown) = totals.get();
+//!     (acknowledged..=acknowledged + unknown).contains(&count)
 //! }
 //!
-//! assert!((0..5).any(|seed| !counts_right(seed, false)), "a lost update shows within a few seeds");
-//! assert!((0..5).all(|seed| counts_right(seed, true)), "and never with a comparison");
+//! assert!((0..5).any(|seed| !count_is_correct(seed, false)), "some seed loses an update");
+//! assert!((0..5).all(|seed| count_is_correct(seed, true)), "compare-and-swap loses none");
 //! ```
 //!
-//! `sim/examples/lock_without_fencing.rs` shows another one: a lock whose holder stands still for longer than its lease.
+//! `sim/examples/lock_without_fencing.rs` finds another bug: a lock holder that pauses for longer
+//! than its lease's TTL.
 
 mod case;
 mod check;
@@ -117,18 +122,18 @@ pub use self::check::{check, check_case, check_seeds};
 pub use self::client::{Client, Error, Watch};
 pub use self::tasks::TaskId;
 
-/// What a cluster is like.
+/// Configuration of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Voters.
+    /// Number of initial voting members.
     pub members: usize,
     /// The heartbeat interval; the election timeout is ten times as long.
     pub heartbeat: Duration,
-    /// The delay of a message or a call in one direction, at least and at most.
+    /// Minimum and maximum one-way latency of a peer message, client request or response.
     pub delay: (Duration, Duration),
-    /// How long a sync takes.
+    /// Latency of a WAL fsync.
     pub sync: Duration,
-    /// How long a client waits for an answer.
+    /// How long a client waits for a response. Members use the same value as their request timeout.
     pub call_timeout: Duration,
 }
 
@@ -144,44 +149,46 @@ impl Default for Options {
     }
 }
 
-/// A cluster and the tasks that use it.
+/// A simulated cluster, together with the async tasks that use it.
 pub struct Cluster {
     state: Rc<RefCell<State>>,
     tasks: Tasks,
 }
 
-/// Everything but the tasks.
+/// The simulation state that the cluster shares with its clients. The tasks' futures are kept
+/// outside, because they borrow this state while they are polled.
 struct State {
     seed: u64,
     options: Options,
     now_ns: u64,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    /// What happens, by the number in the queue.
+    /// Scheduled events, keyed by their sequence number in `queue`.
     events: BTreeMap<u64, Event>,
     scheduled: u64,
     cluster: ClusterId,
     initial_members: Vec<MemberRecord>,
     members: Vec<Member>,
-    /// Links that carry nothing, from one member to another.
+    /// Directed links (from, to) that the test has cut with [`Cluster::partition`].
     cut_links: BTreeSet<(usize, usize)>,
-    /// Calls without an answer yet, and answers that were not taken yet.
+    /// Pending calls and timers, by slot number. A slot is removed when its future is dropped.
     calls: BTreeMap<u64, CallSlot>,
     call_count: u64,
     client_count: u64,
     snapshots_installed: u64,
     network: Stream,
     faults: Stream,
-    /// The mean time between two drawn faults.
+    /// Mean interval between random faults, or `None` while fault injection is off.
     fault_interval: Option<Duration>,
-    /// Whether not only crashes are drawn.
+    /// Whether random faults include pauses and partitions, in addition to crashes and power
+    /// losses.
     injects_all_fault_kinds: bool,
-    /// The number of the next one.
+    /// ID of the next random fault.
     next_fault: u64,
-    /// Those that have not ended.
+    /// Random faults that are in effect, by fault ID.
     active_faults: BTreeMap<u64, Fault>,
-    /// Members that drawn faults keep from the others.
+    /// Members that a random partition fault has isolated.
     isolated: BTreeSet<usize>,
-    /// Members that the test keeps from the others.
+    /// Members that the test has passed to [`Cluster::partition`].
     partitioned: BTreeSet<usize>,
     tasks: Vec<Rc<TaskStatus>>,
     recording: RecordingState,
@@ -189,23 +196,23 @@ struct State {
 
 type CallResult = Result<Outcome, Error>;
 
-/// What a member answers to a call.
+/// The successful result of a client call or timer.
 #[derive(Clone, Debug)]
 enum Outcome {
     Response(Response),
     Range(pb::RangeResponse),
-    /// The time that was waited for has come.
+    /// The timer of a `sleep` has expired.
     TimerExpired,
 }
 
-/// What a client asks of a member.
+/// A request from a client to a member.
 #[derive(Clone, Debug)]
 enum ClientRequest {
-    /// A change, without its header.
+    /// A write to propose through Raft. The receiving member fills in the request header.
     Propose(Box<pb::InternalRaftRequest>),
     /// A linearizable read.
     Read(pb::RangeRequest),
-    /// Anything else.
+    /// Any other request, such as a lease renewal or a membership change.
     Other(Request),
 }
 
@@ -217,39 +224,39 @@ struct CallSlot {
 
 #[derive(Debug)]
 enum Event {
-    /// A member's process begins.
+    /// A member's process starts.
     Boot(usize),
-    /// A message arrives.
+    /// A Raft message reaches its receiver.
     Deliver {
         from: usize,
         to: usize,
         number: u64,
         bytes: Bytes,
     },
-    /// A snapshot arrives.
+    /// A snapshot reaches its receiver.
     Snapshot(Box<SnapshotTransfer>),
-    /// A member takes its inbox.
+    /// A member's node processes its queued inputs.
     NodeStep { member: usize, incarnation: u64 },
-    /// A member's log is written and synced.
+    /// A member appends a batch to its WAL, or completes the batch's fsync.
     Wal { member: usize, incarnation: u64 },
-    /// A member's checkpoint is written.
+    /// A member finishes writing a checkpoint.
     Checkpoint { member: usize, incarnation: u64 },
-    /// A call arrives at a member.
+    /// A client request reaches a member.
     Call {
         member: usize,
         slot: u64,
         request: ClientRequest,
     },
-    /// An answer arrives at a client, or the client has waited long enough.
+    /// A call completes, because its response arrives or its timeout or timer expires.
     Complete { slot: u64, result: CallResult },
-    /// It is time for a drawn fault.
+    /// The next random fault is due.
     Fault,
-    /// One is over.
+    /// The random fault with this ID ends.
     FaultEnds(u64),
 }
 
 impl Cluster {
-    /// A new cluster, whose members start when time does.
+    /// Creates a cluster. Its members start as soon as the simulation runs.
     pub fn new(seed: u64, options: Options) -> Self {
         let initial_member = |number: usize| {
             let peer_urls = vec![format!("http://10.0.0.{number}:2380")];
@@ -301,40 +308,42 @@ impl Cluster {
         }
     }
 
-    /// A client of all members.
+    /// Returns a new client that can reach every member.
     pub fn client(&self) -> Client {
         Client::new(Rc::clone(&self.state))
     }
 
-    /// Starts a task of the program under test.
+    /// Spawns an async task, which makes progress whenever the simulation runs.
     pub fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> TaskId {
         let (id, status) = self.tasks.spawn(Box::pin(task));
         self.state.borrow_mut().tasks.push(status);
         id
     }
 
-    /// Lets a task stand still, as a process does that is stopped or collects garbage, until it is resumed.
+    /// Pauses a task until [`Cluster::resume_task`] is called. This models a stopped process or a
+    /// long garbage collection pause.
     pub fn pause_task(&mut self, task: TaskId) {
         self.tasks.pause(task, true);
     }
 
-    /// Lets it go on.
+    /// Resumes a task that was paused with [`Cluster::pause_task`].
     pub fn resume_task(&mut self, task: TaskId) {
         self.tasks.pause(task, false);
     }
 
-    /// Virtual time since the beginning.
+    /// Returns the virtual time elapsed since the cluster was created.
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.state.borrow().now_ns)
     }
 
-    /// Runs for so long.
+    /// Runs the simulation for the given amount of virtual time.
     pub fn run_for(&mut self, time: Duration) {
         let end = self.now() + time;
         self.run_until(end, |_| false);
     }
 
-    /// Runs until `done`, or until the time `end`. Says whether it is done.
+    /// Runs the simulation until `done` returns true or the virtual clock reaches `end`. Returns
+    /// whether `done` returned true.
     pub fn run_until(&mut self, end: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         loop {
             self.tasks.poll();
@@ -351,13 +360,17 @@ impl Cluster {
         }
     }
 
-    /// Runs until all tasks have ended, at most for so long. Says whether they have.
+    /// Runs the simulation until all tasks have finished, or for at most `timeout` of virtual time.
+    /// Returns whether all tasks finished.
     pub fn run_until_idle(&mut self, timeout: Duration) -> bool {
         let end = self.now() + timeout;
         self.run_until(end, |cluster| cluster.tasks.is_empty())
     }
 
-    /// Runs until this future has its output. Panics if that takes an hour of virtual time.
+    /// Runs the simulation until `future` completes, and returns its output.
+    ///
+    /// # Panics
+    /// Panics if the future does not complete within one hour of virtual time.
     #[track_caller]
     pub fn block_on<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(RefCell::new(None));
@@ -373,53 +386,55 @@ impl Cluster {
         )
     }
 
-    /// The member that leads, counting from 0, if one does.
+    /// Returns the zero-based index of the first member that considers itself leader, if any.
     pub fn leader(&self) -> Option<usize> {
         let state = self.state.borrow();
         state.members.iter().position(Member::is_leader)
     }
 
-    /// Kills a member's process; what it wrote, the system still has.
+    /// Kills a member's process. Unsynced writes survive in the page cache.
     pub fn crash(&mut self, member: usize) {
         self.state.borrow_mut().end_process(member, false);
     }
 
-    /// Takes a member's power: what it has not synced is lost, or in part.
+    /// Cuts a member's power. Some or all of its unsynced writes may be lost.
     pub fn lose_power(&mut self, member: usize) {
         self.state.borrow_mut().end_process(member, true);
     }
 
-    /// Starts a member that is down.
+    /// Restarts a member that is down.
     pub fn restart(&mut self, member: usize) {
         self.state.borrow_mut().schedule(0, Event::Boot(member));
     }
 
-    /// Lets a member stand still.
+    /// Pauses a member's process until [`Cluster::resume`] is called.
     pub fn pause(&mut self, member: usize) {
         self.state.borrow_mut().pause(member);
     }
 
-    /// Lets it go on.
+    /// Resumes a member that was paused with [`Cluster::pause`].
     pub fn resume(&mut self, member: usize) {
         self.state.borrow_mut().resume(member);
     }
 
-    /// Cuts these members off from the others. Clients still reach all members.
+    /// Partitions the members in `inside` from the other members. Clients can still reach every
+    /// member.
     pub fn partition(&mut self, inside: &[usize]) {
         self.state.borrow_mut().partition(inside);
     }
 
-    /// Joins all members again.
+    /// Heals all partitions created by [`Cluster::partition`].
     pub fn heal(&mut self) {
         self.state.borrow_mut().heal();
     }
 
-    /// A number that the seed decides, for whatever your test leaves open: how many workers, rounds or keys. A name has
-    /// one number in a run. [`check`] repeats a failing test with smaller ones.
+    /// Returns a number from `range`, chosen from the seed, for a test parameter such as the number
+    /// of workers, rounds or keys. The same name yields the same number throughout a run. [`check`]
+    /// shrinks a failing test by retrying it with smaller numbers.
     ///
     /// # Panics
-    ///
-    /// If the range is empty, or the name has other letters than those of ASCII, digits, `_`, `-` and `.`.
+    /// Panics if the range is empty, or if the name is empty, is reserved (`faults`, `plain`) or
+    /// has characters other than ASCII letters, digits, `_`, `-` and `.`.
     #[track_caller]
     pub fn draw(&self, name: &str, range: RangeInclusive<u64>) -> u64 {
         assert!(
@@ -445,7 +460,7 @@ impl State {
         self.events.insert(number, event);
     }
 
-    /// Whether nothing goes from one member to another.
+    /// Returns whether a partition blocks messages from member `from` to member `to`.
     fn is_cut(&self, from: usize, to: usize) -> bool {
         let is_isolated = |member: usize| self.isolated.contains(&member);
         is_isolated(from) || is_isolated(to) || self.cut_links.contains(&(from, to))
@@ -455,7 +470,7 @@ impl State {
         self.queue.peek().map(|Reverse((at_ns, _))| *at_ns)
     }
 
-    /// The delay of a message.
+    /// Samples the one-way latency of a message.
     fn delay_ns(&mut self) -> u64 {
         let (min, max) = self.options.delay;
         self.network
@@ -469,7 +484,11 @@ impl State {
         self.now_ns = at_ns;
         self.recording.events += 1;
         trial::on_event(at_ns);
-        match self.events.remove(&number).expect("it was queued") {
+        match self
+            .events
+            .remove(&number)
+            .expect("every queue entry has an event")
+        {
             Event::Boot(member) => self.boot(member),
             Event::Deliver {
                 from,
@@ -501,7 +520,8 @@ impl State {
         }
     }
 
-    /// A client begins a call; gives its slot.
+    /// Sends a client request to a member and starts its timeout. Returns the slot that will hold
+    /// the result.
     fn begin_call(&mut self, client: usize, member: usize, request: ClientRequest) -> u64 {
         let slot = self.open_slot();
         self.record_operation_start(client, slot, member, &request);
@@ -520,7 +540,7 @@ impl State {
         slot
     }
 
-    /// A slot that is answered after some time.
+    /// Starts a timer. Returns the slot that completes when the timer expires.
     fn wake_after(&mut self, after: Duration) -> u64 {
         let slot = self.open_slot();
         let result = Ok(Outcome::TimerExpired);
@@ -534,7 +554,8 @@ impl State {
         self.call_count
     }
 
-    /// The first answer counts.
+    /// Stores a call's result and wakes the waiting task. Only the first result counts, so a
+    /// response and its timeout can both be scheduled.
     fn complete_call(&mut self, slot: u64, result: CallResult) {
         let Some(call) = self.calls.get_mut(&slot) else {
             return;
@@ -550,7 +571,8 @@ impl State {
     }
 }
 
-/// Whether an error says what became of a change, or only that nothing is known.
+/// Converts a member's error to a client error, depending on whether the request certainly had no
+/// effect or its outcome is unknown.
 fn classify_error(error: RequestError) -> Error {
     if error == RequestError::NotLeader {
         Error::NotSent

@@ -1,4 +1,5 @@
-//! What a cluster tells the record of a run, where there is one.
+//! Records the embedded cluster's events for failure reports. Events are only stored while a run is
+//! being recorded.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -15,34 +16,36 @@ use crate::record::summary::{self, KeyRange};
 use crate::record::{self, Event, EventKind, EventLocation, Operation, Position, Record};
 use crate::run::{ASSERTED, catch_panics, start_panic_capture, take_panic_message};
 
-/// How many times the longest delay a message may take before it is late: only a pause does that.
+/// A message counts as late if it takes more than this many times the maximum network latency.
 const LATE_DELAY_FACTOR: u32 = 2;
 
-/// What telling needs to remember.
+/// Per-cluster state needed to record events.
 #[derive(Debug, Default)]
 pub(super) struct RecordingState {
     is_enabled: bool,
-    /// Whether there is a record because of this cluster, which no check made.
+    /// Whether this cluster started the recording itself, because it was created outside of
+    /// `check`.
     is_standalone: bool,
-    /// Events so far.
+    /// Number of simulation events processed so far.
     pub(super) events: u64,
-    /// The client of each call.
+    /// Number of the client that made each call, by call slot.
     call_clients: BTreeMap<u64, usize>,
     watches: usize,
     members: BTreeMap<usize, MemberProgress>,
 }
 
-/// What a member has said of its log.
+/// A member's Raft and WAL progress, as last observed by the recorder.
 #[derive(Debug, Default)]
 struct MemberProgress {
     position: Position,
     state: MemberState,
-    /// The last entry after each write that is not on the disk.
+    /// WAL writes that are not yet durable, as (write number, last log index after the write).
     writes: Vec<(u64, u64)>,
 }
 
 impl RecordingState {
-    /// For a cluster with this seed.
+    /// Creates the recording state for a new cluster. Outside of `check`, starts a recording if
+    /// `QUORATE_CASE` names this seed.
     pub(super) fn new(seed: u64) -> Self {
         let is_standalone = !trial::is_active() && environment::wants_report(seed);
         if is_standalone {
@@ -58,7 +61,8 @@ impl RecordingState {
     }
 }
 
-/// A test that panics says which cluster it had, and how to see more of it.
+/// If the test is panicking outside of `check`, prints the cluster's seed and the command that
+/// reproduces the run. Also writes the HTML report if one was requested.
 impl Drop for Cluster {
     fn drop(&mut self) {
         let Ok(state) = self.state.try_borrow() else {
@@ -99,7 +103,7 @@ impl Drop for Cluster {
 }
 
 impl State {
-    /// Something happens.
+    /// Records an event, if recording is enabled.
     pub(super) fn record_event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         if self.recording.is_enabled {
             let event = self.new_event(location, kind());
@@ -107,7 +111,7 @@ impl State {
         }
     }
 
-    /// Something happens at a member.
+    /// Records a member event, such as a restart, with an optional numeric detail.
     pub(super) fn record_member_event(&self, member: usize, kind: &'static str, detail: u64) {
         let location = EventLocation::Member(self.members[member].id);
         self.record_event(location, || EventKind::Happens(kind, detail));
@@ -122,7 +126,8 @@ impl State {
         }
     }
 
-    /// The record is that of the last cluster that begins.
+    /// Resets the record for a new cluster. If a test creates several clusters, only the last one
+    /// is reported.
     pub(super) fn record_start(&self) {
         if !self.recording.is_enabled {
             return;
@@ -137,7 +142,7 @@ impl State {
         });
     }
 
-    /// There is one more machine.
+    /// Adds a new machine's member to the record.
     pub(super) fn record_new_machine(&self, member_index: usize) {
         if self.recording.is_enabled {
             let id = self.members[member_index].id;
@@ -145,7 +150,7 @@ impl State {
         }
     }
 
-    /// A process has ended.
+    /// Records that a member crashed or lost power.
     pub(super) fn record_exit(&mut self, member_index: usize, lost_power: bool) {
         if !self.recording.is_enabled {
             return;
@@ -157,7 +162,7 @@ impl State {
         record::add(|record| record.histories.members.set(record.now(), id, None));
     }
 
-    /// A message leaves, with this number.
+    /// Records that a Raft message was sent. `number` matches the send to its arrival.
     pub(super) fn record_sent(
         &self,
         (from, to, number): (usize, MemberId, u64),
@@ -172,7 +177,7 @@ impl State {
         }
     }
 
-    /// A message arrives, or would have.
+    /// Records that a Raft message arrived, or was dropped at the receiving end.
     pub(super) fn record_arrival(&self, (from, to, number): (usize, usize, u64), is_cut: bool) {
         if self.recording.is_enabled {
             let (from, to_id) = (self.members[from].id, self.members[to].id);
@@ -184,7 +189,7 @@ impl State {
         }
     }
 
-    /// A member wants something written.
+    /// Records that a member queued a WAL write.
     pub(super) fn record_write(&mut self, member_index: usize, write: &boundary::Write) {
         if !self.recording.is_enabled {
             return;
@@ -204,7 +209,7 @@ impl State {
         record::add(|record| record.record_write(write, event));
     }
 
-    /// A member is told that everything up to a write is on its disk.
+    /// Records that a member's WAL writes up to `number` are durable.
     pub(super) fn record_write_completion(&mut self, member_index: usize, number: u64) {
         if !self.recording.is_enabled {
             return;
@@ -218,7 +223,7 @@ impl State {
         self.record_event(EventLocation::Member(id), || EventKind::Written(number));
     }
 
-    /// A member has written its checkpoint.
+    /// Records that a member wrote a checkpoint at `index`.
     pub(super) fn record_checkpoint(&mut self, member_index: usize, index: u64) {
         if self.recording.is_enabled {
             self.record_member_event(member_index, "writes a checkpoint", index);
@@ -228,7 +233,7 @@ impl State {
         }
     }
 
-    /// A member has taken a turn.
+    /// Records a member's Raft and store state after a node step.
     pub(super) fn record_node_step(&mut self, member_index: usize) {
         if !self.recording.is_enabled {
             return;
@@ -249,7 +254,8 @@ impl State {
             leads: process.node.is_leader(),
         };
         let before = std::mem::replace(&mut progress.position, position);
-        // What was recovered is on the disk.
+        // Recovered entries never appear as WAL writes here, but the log extends at least to the
+        // commit index.
         let last = progress.state.last.max(status.committed.0);
         progress.state = MemberState {
             term: position.term,
@@ -276,7 +282,7 @@ impl State {
         });
     }
 
-    /// A client asks something of a member.
+    /// Records that a client sent a request to a member.
     pub(super) fn record_operation_start(
         &mut self,
         client: usize,
@@ -297,7 +303,8 @@ impl State {
         record::add(|record| _ = record.begin_operation(slot, event, operation));
     }
 
-    /// The operation that a call is, with what happens to it.
+    /// Calls `update` with the record, the index of the operation in `slot` and its client, if that
+    /// operation was recorded.
     fn with_operation(&self, slot: u64, update: impl FnOnce(&mut Record, usize, EventLocation)) {
         let Some(client) = self.recording.call_clients.get(&slot) else {
             return;
@@ -310,7 +317,7 @@ impl State {
         });
     }
 
-    /// A call reaches a member, which gives it an id.
+    /// Records that a request reached a member and was assigned `ticket`.
     pub(super) fn record_request_arrival(&self, member_index: usize, slot: u64, ticket: u64) {
         self.with_operation(slot, |record, operation, origin| {
             let member = EventLocation::Member(self.members[member_index].id);
@@ -320,7 +327,7 @@ impl State {
         });
     }
 
-    /// A member answers.
+    /// Records that a member sent a response.
     pub(super) fn record_response(&self, member_index: usize, slot: u64, result: &CallResult) {
         self.with_operation(slot, |record, operation, _| {
             let member = EventLocation::Member(self.members[member_index].id);
@@ -330,7 +337,7 @@ impl State {
         });
     }
 
-    /// A client hears an answer, or gives up.
+    /// Records that a client received a response or timed out.
     pub(super) fn record_operation_end(&self, slot: u64, result: &CallResult) {
         self.with_operation(slot, |record, operation, origin| {
             let ended = record.push(self.new_event(origin, EventKind::Ends(operation)));
@@ -339,13 +346,13 @@ impl State {
         });
     }
 
-    /// The number of a new watch.
+    /// Allocates the number that identifies a new watch in reports.
     pub(super) fn next_watch_number(&mut self) -> usize {
         self.recording.watches += 1;
         self.recording.watches
     }
 
-    /// A watch is told something.
+    /// Records that a watch received a response.
     pub(super) fn record_watch_response(&self, watcher: usize, response: &pb::WatchResponse) {
         self.record_event(EventLocation::Watcher(watcher), || {
             EventKind::Told(record::WatchDelivery::new(watcher, response))
@@ -365,7 +372,7 @@ fn summarize(client_request: &ClientRequest) -> summary::Summary {
     summary::Summary { text, keys }
 }
 
-/// Nothing if it is not known what became of it.
+/// Describes a call's result, or returns `None` if the outcome is unknown.
 fn response_text(result: &CallResult) -> Option<String> {
     match result {
         Ok(Outcome::Response(response)) => Some(summary::response(response)),

@@ -1,4 +1,5 @@
-//! What a failing test leaves: a few lines on the terminal, the same with more in a file, and the page.
+//! Failure reports for embedded tests: a terminal summary, a longer `report.txt` and an HTML
+//! report.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,24 +13,24 @@ use crate::page::{self, FaultRole, Findings, HtmlReport};
 use crate::record::{EventIndex, EventKind, EventLocation, Record};
 use crate::run::Failure;
 
-/// Lines of what happened last, on the terminal.
+/// Number of final client operations and faults shown on the terminal.
 const TERMINAL_EVENTS: usize = 16;
-/// Likewise in the file, with what members did.
+/// Number of final events in `report.txt`, which also lists events inside members.
 const FILE_EVENTS: usize = 200;
 
-/// A test that failed.
+/// The report of a failed test.
 pub(super) struct Report<'r> {
-    /// The name of its check, if it has one.
+    /// The name passed to `check`, or `None` if the test created its cluster directly.
     pub(super) name: Option<&'r str>,
-    /// The run in which it failed.
+    /// The original failing run.
     pub(super) first: &'r FailingRun,
-    /// The smallest one so far, and what happened in it.
+    /// The smallest failing run found so far. `record` holds its events.
     pub(super) minimized: &'r FailingRun,
     pub(super) record: &'r Record,
 }
 
 impl Report<'_> {
-    /// Writes file and page; gives the page.
+    /// Writes `report.txt` and `page.html`, and returns the path of the HTML report.
     pub(super) fn write_files(&self) -> io::Result<PathBuf> {
         let (name, case) = (self.name.unwrap_or("cluster"), &self.first.case);
         let directory = report_directory().join(format!("{}-{}", file_name(name), case.seed));
@@ -54,7 +55,7 @@ impl Report<'_> {
             });
         let findings = Findings {
             origin: None,
-            // Before anything was left out, nothing is known about them.
+            // Before shrinking, it is unknown which faults the failure needs.
             faults: match self.minimized.case.faults {
                 Some(_) => faults.collect(),
                 None => Vec::new(),
@@ -80,7 +81,7 @@ impl Report<'_> {
         Ok(file)
     }
 
-    /// The five labeled lines that start the report.
+    /// Returns the five labeled lines that start the report.
     fn headline(&self) -> Headline {
         let FailingRun {
             case,
@@ -104,7 +105,7 @@ impl Report<'_> {
         headline
     }
 
-    /// The report for the terminal.
+    /// Returns the report text for the terminal.
     pub(super) fn text(&self) -> String {
         let (first, minimized) = (self.first, self.minimized);
         let name = self.name.map_or(String::new(), |name| format!("{name} "));
@@ -135,7 +136,8 @@ impl Report<'_> {
             let event = &self.record.events[event_index];
             match event.what {
                 EventKind::FaultBegins(..) | EventKind::FaultEnds(_) => true,
-                // What became of it says everything.
+                // Show a request only if it never completed, because the completion line repeats
+                // it.
                 EventKind::Begins(operation) => self.record.operations[operation].ended.is_none(),
                 _ => is_client(event.place),
             }
@@ -143,7 +145,7 @@ impl Report<'_> {
         text + "\nLast client operations and faults:\n" + &recent
     }
 
-    /// Numbers and faults.
+    /// Lists the values that `Cluster::draw` returned and the random faults that were injected.
     fn parameters_and_faults(&self) -> String {
         let mut text = String::new();
         let stats = &self.minimized.stats;
@@ -167,7 +169,7 @@ impl Report<'_> {
     }
 }
 
-/// The last events that matter, a line each.
+/// Formats the last `count` events that `is_shown` accepts, one per line.
 fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> bool) -> String {
     let event_indexes = (0..record.events.len()).rev();
     let event_indexes: Vec<_> = event_indexes
@@ -190,7 +192,7 @@ fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> b
     text
 }
 
-/// The command that makes a run again.
+/// Returns the shell command that reproduces a case.
 pub(super) fn command(name: Option<&str>, case: &Case) -> String {
     let case = match name {
         Some(name) => format!("{name}:{case}"),
@@ -203,7 +205,8 @@ pub(super) fn command(name: Option<&str>, case: &Case) -> String {
     match package.filter(|_| is_test) {
         Some(package) => {
             words.push(format!("cargo test -p {}", shell_quote(&package)));
-            // With a single thread for all tests, theirs has no name.
+            // The test harness names each thread after its test, except when it runs all tests on
+            // the main thread.
             let thread = thread::current();
             let test = thread.name().filter(|name| *name != "main");
             words.extend(test.map(shell_quote));
@@ -216,7 +219,7 @@ pub(super) fn command(name: Option<&str>, case: &Case) -> String {
     words.join(" ")
 }
 
-/// As a shell reads it.
+/// Quotes a word for a POSIX shell, if necessary.
 fn shell_quote(word: &str) -> String {
     let is_plain =
         |character: char| character.is_ascii_alphanumeric() || "_-.,:=+/@%".contains(character);
@@ -226,7 +229,7 @@ fn shell_quote(word: &str) -> String {
     }
 }
 
-/// A test for this case alone.
+/// Returns the source code of a regression test that runs only this case.
 fn regression_test(name: &str, case: &Case) -> String {
     let function: String = file_name(name).replace(['-', '.'], "_");
     format!(
@@ -242,7 +245,8 @@ fn file_name(name: &str) -> String {
     letters.take(100).collect()
 }
 
-/// In the target folder that the program was built into, or here.
+/// Returns `quorate-sim` inside the Cargo target directory that holds this binary, or else inside
+/// the current directory.
 fn report_directory() -> PathBuf {
     let binary = env::current_exe().unwrap_or_default();
     let built = binary
@@ -257,10 +261,11 @@ fn seconds(ns: u64) -> String {
 }
 
 fn add_line(text: &mut String, line: impl std::fmt::Display) {
-    writeln!(text, "{line}").expect("a string takes everything");
+    writeln!(text, "{line}").expect("writing to a String cannot fail");
 }
 
-/// A run that no check made, of which nothing can be left out.
+/// Describes the failure of a cluster that was created outside of `check`. Such a run cannot be
+/// shrunk.
 pub(super) fn standalone_failure(
     seed: u64,
     events: u64,

@@ -1,4 +1,5 @@
-//! The smallest run of a test that fails in the same way: with fewer faults, with smaller numbers, with a plain network.
+//! Test-case shrinking for embedded tests. Searches for the smallest run that fails in the same
+//! way, with fewer faults, smaller parameters and less network and disk randomness.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +7,14 @@ use super::case::{Case, FIXABLE_SOURCES};
 use super::trial::TrialStats;
 use crate::run::Failure;
 
-/// A run may take so many times as long as the one that it was made from, and is given up then.
+/// A candidate run is abandoned once it has this many times the events of the run that it was
+/// derived from.
 const EVENT_LIMIT_FACTOR: u64 = 4;
 
-/// So many other seeds are tried for a run that fails sooner.
+/// Number of other seeds to try in search of a run that fails sooner.
 const ALTERNATIVE_SEEDS: u64 = 100;
 
-/// A run of a test that fails.
+/// A failing run of a test.
 #[derive(Clone, Debug)]
 pub(super) struct FailingRun {
     pub(super) case: Case,
@@ -20,13 +22,13 @@ pub(super) struct FailingRun {
     pub(super) failure: Failure,
 }
 
-/// Looks for smaller runs.
+/// Searches for smaller failing runs.
 pub(super) struct Shrinker<'s> {
-    /// Makes a run, of so many events at most. `None` if it does not fail.
+    /// Runs a case for at most the given number of events. Returns `None` if the run does not fail.
     pub(super) run: &'s dyn Fn(&Case, u64) -> Option<FailingRun>,
-    /// Whether the smallest one so far must do.
+    /// Returns whether the shrinking budget is used up.
     pub(super) is_exhausted: &'s dyn Fn() -> bool,
-    /// Is told of each smaller run.
+    /// Called with each smaller failing run that is found.
     pub(super) on_progress: &'s dyn Fn(&FailingRun),
 }
 
@@ -37,7 +39,8 @@ impl Shrinker<'_> {
         other.map_or(small, |other| self.minimize(other))
     }
 
-    /// Another seed that fails sooner, and needs no more faults.
+    /// Searches for another seed that fails in the same way with fewer faults, or with as many
+    /// faults and fewer events.
     fn try_other_seeds(&self, failing: &FailingRun) -> Option<FailingRun> {
         let mut best: Option<FailingRun> = None;
         for seed in 0..ALTERNATIVE_SEEDS {
@@ -78,7 +81,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Whether it still fails so. If it does, that is the smallest run so far.
+    /// Runs `case` and returns whether it fails in the same way. If so, the new run replaces
+    /// `failing`.
     fn try_case(&self, failing: &mut FailingRun, case: Case) -> bool {
         if (self.is_exhausted)() {
             return false;
@@ -104,7 +108,8 @@ impl Shrinker<'_> {
             return;
         }
         for name in parameters.keys() {
-            // Below `failed` it has not been tried, `held` does not fail.
+            // Binary search for the smallest failing value: `failed` is known to fail, `passed` is
+            // known not to, and the values between them are untested.
             let Some(&(mut failed, min)) = failing.stats.parameters.get(name) else {
                 continue;
             };
@@ -130,7 +135,7 @@ impl Shrinker<'_> {
             |failing: &FailingRun| failing.stats.faults.keys().copied().collect::<Vec<_>>();
         let mut remaining = injected(failing);
         if remaining.is_empty() || self.try_case(failing, with(failing, BTreeSet::new())) {
-            // What did not strike need not be allowed.
+            // The failure needs no random faults, so disable all of them.
             failing.case.faults = Some(BTreeSet::new());
             return;
         }
@@ -171,7 +176,8 @@ mod tests {
     use super::*;
     use crate::run::ASSERTED;
 
-    /// A test that fails if fault 3 and fault 9 strike and there are two rounds; a third one hides it.
+    /// A fake test that fails if faults 3 and 9 are both injected and there are at least two
+    /// rounds. Lower seeds fail after fewer events.
     fn run(case: &Case, events_max: u64) -> Option<FailingRun> {
         let faults = (1..=20).filter(|it| {
             let allowed = case.faults.as_ref();
@@ -204,7 +210,7 @@ mod tests {
 
     #[test]
     fn shrinking_keeps_only_what_the_failure_needs() {
-        let first = run(&Case::from(7), u64::MAX).expect("it fails");
+        let first = run(&Case::from(7), u64::MAX).unwrap();
         let shrinker = Shrinker {
             run: &run,
             is_exhausted: &|| false,
@@ -214,14 +220,14 @@ mod tests {
         assert_eq!(
             small.case.to_string(),
             "0,faults=3+9,plain=network+disks,keys=1,rounds=2",
-            "a seed with which it fails sooner"
+            "shrinking switches to the seed that fails soonest"
         );
         let shrinker = Shrinker {
             run: &run,
             is_exhausted: &|| true,
             on_progress: &|_| {},
         };
-        let faults = shrinker.shrink(first).case.faults.expect("all of them");
-        assert_eq!(faults.len(), 20, "there was no time");
+        let faults = shrinker.shrink(first).case.faults.unwrap();
+        assert_eq!(faults.len(), 20, "no fault is removed without a budget");
     }
 }

@@ -1,5 +1,5 @@
-//! Snapshots from one member to another: the message and the image, stored beside the receiver's own before its node
-//! hears of it.
+//! Simulated snapshot transfer between members. The receiver stores the snapshot file next to its
+//! own checkpoint before its node is notified.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
@@ -12,7 +12,7 @@ use quorate_proto::raftpb::Message;
 use super::member::WRITES_SUCCEED;
 use super::{Event, State};
 
-/// A snapshot on its way.
+/// A snapshot in transit: the Raft message and the checkpoint file.
 #[derive(Debug)]
 pub(super) struct SnapshotTransfer {
     from: usize,
@@ -66,7 +66,7 @@ impl State {
             let arrived = arrival.finish().expect(WRITES_SUCCEED);
             let lease = lease::Config::new(self.options.heartbeat, 10, false);
             let snapshot = replica::load_received_snapshot(&mut disk, arrived, lease);
-            let snapshot = snapshot.expect("a member's own checkpoint can be read");
+            let snapshot = snapshot.expect("a checkpoint that a member wrote is valid");
             let from = sender;
             self.push_input(
                 to,

@@ -1,4 +1,5 @@
-//! The tasks of the program under test: polled when woken, in the order in which they were spawned.
+//! Deterministic single-threaded executor for the tasks under test. Woken tasks are polled in spawn
+//! order.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 
-/// Names a task.
+/// Identifies a task started with [`Cluster::spawn`](super::Cluster::spawn).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaskId(usize);
 
@@ -18,22 +19,23 @@ pub(super) struct Tasks {
 }
 
 struct Task {
-    /// None once it has ended.
+    /// The task's future, or `None` once it has completed.
     future: Option<Pin<Box<dyn Future<Output = ()>>>>,
     woken: Arc<WakeFlag>,
     status: Rc<TaskStatus>,
 }
 
-/// What the cluster knows of a task.
+/// Task state that the executor shares with fault injection and recording.
 #[derive(Default)]
 pub(super) struct TaskStatus {
-    /// The test lets it stand still.
+    /// Whether the test has paused the task.
     is_paused: Cell<bool>,
-    /// A drawn fault does.
+    /// Whether a random fault has paused the task.
     pub(super) is_stalled: Cell<bool>,
     pub(super) is_polled: Cell<bool>,
     pub(super) is_finished: Cell<bool>,
-    /// The client that it has used last.
+    /// Number of the client that the task used last. Reports show the task's pauses under that
+    /// client.
     pub(super) client: Cell<Option<usize>>,
 }
 
@@ -63,12 +65,12 @@ impl Tasks {
         self.tasks[task.0].status.is_paused.set(is_paused);
     }
 
-    /// Whether all have ended.
+    /// Returns whether all tasks have completed.
     pub(super) fn is_empty(&self) -> bool {
         self.tasks.iter().all(|task| task.future.is_none())
     }
 
-    /// Polls whatever was woken, until nothing is.
+    /// Polls woken tasks until no unpaused task is ready to run.
     pub(super) fn poll(&mut self) {
         loop {
             let mut polled = false;

@@ -1,4 +1,5 @@
-//! The run of a test that a check makes on this thread: what may happen in it, and what has.
+//! Thread-local state of a trial, which is one run of a test under `check`. It applies the case's
+//! overrides and collects the faults and parameters that the run used.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,14 +10,15 @@ use crate::budget;
 use crate::decisions::with_random_sources;
 use crate::run::{Panic, with_panic_capture};
 
-/// Numbers of faults are apart by this much from one cluster of a test to the next.
+/// Size of the fault ID range of each cluster, so that IDs stay unique when a test creates several
+/// clusters.
 const FAULT_IDS_PER_CLUSTER: u64 = 100_000;
 
 thread_local! {
     static TRIAL: RefCell<Option<Trial>> = const { RefCell::new(None) };
 }
 
-/// What a run ends with that has more events than it may have.
+/// Panic payload that aborts a run once it exceeds its event limit.
 pub(super) struct EventLimitExceeded;
 
 struct Trial {
@@ -26,19 +28,20 @@ struct Trial {
     stats: TrialStats,
 }
 
-/// What there was in a run that could be left out of another one.
+/// The faults, parameters and length of a run, which the shrinker tries to reduce.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TrialStats {
-    /// The drawn faults, in words.
+    /// Descriptions of the injected random faults, by fault ID.
     pub(super) faults: BTreeMap<u64, String>,
-    /// The numbers that the test drew, each with the least that it could have been.
+    /// The results of `Cluster::draw` by name, as (value, minimum of its range).
     pub(super) parameters: BTreeMap<String, (u64, u64)>,
     pub(super) events: u64,
-    /// The time of the last cluster.
+    /// Virtual time of the most recent event.
     pub(super) now_ns: u64,
 }
 
-/// Runs a test with what a case says. It is given up after so many events.
+/// Runs `test` with the overrides in `case`, catching any panic. The run is aborted after
+/// `events_max` events.
 pub(super) fn run(
     case: &Case,
     events_max: u64,
@@ -52,17 +55,19 @@ pub(super) fn run(
         stats: TrialStats::default(),
     }));
     let result = with_random_sources(case.random_sources, || with_panic_capture(is_quiet, test));
-    let trial = TRIAL.replace(before).expect("the trial that was put there");
+    let trial = TRIAL
+        .replace(before)
+        .expect("the trial is still installed after the test");
     budget::on_run(trial.stats.events);
     (result, trial.stats)
 }
 
-/// Whether a check makes the present run.
+/// Returns whether this thread is running a trial.
 pub(super) fn is_active() -> bool {
     TRIAL.with_borrow(Option::is_some)
 }
 
-/// A cluster begins: the number of its first fault.
+/// Registers a new cluster and returns the ID of its first random fault.
 pub(super) fn on_cluster() -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         trial.as_mut().map_or(1, |trial| {
@@ -72,7 +77,7 @@ pub(super) fn on_cluster() -> u64 {
     })
 }
 
-/// Something happens in a cluster.
+/// Counts a simulation event, and aborts the run if it exceeds its event limit.
 pub(super) fn on_event(now_ns: u64) {
     let is_exceeded = TRIAL.with_borrow_mut(|trial| {
         trial.as_mut().is_some_and(|trial| {
@@ -82,12 +87,12 @@ pub(super) fn on_event(now_ns: u64) {
         })
     });
     if is_exceeded {
-        // Not a panic that anybody should read of.
+        // `resume_unwind` skips the panic hook, so nothing is printed.
         resume_unwind(Box::new(EventLimitExceeded));
     }
 }
 
-/// Whether a drawn fault may strike.
+/// Returns whether the current case enables the random fault with this ID.
 pub(super) fn allows(fault: u64) -> bool {
     TRIAL.with_borrow(|trial| {
         let faults = trial.as_ref().and_then(|trial| trial.case.faults.as_ref());
@@ -95,7 +100,7 @@ pub(super) fn allows(fault: u64) -> bool {
     })
 }
 
-/// A drawn fault strikes.
+/// Records that a random fault was injected.
 pub(super) fn on_fault(number: u64, description: String) {
     TRIAL.with_borrow_mut(|trial| {
         if let Some(trial) = trial {
@@ -104,7 +109,8 @@ pub(super) fn on_fault(number: u64, description: String) {
     });
 }
 
-/// The test draws a number between these, which the seed says is `value`.
+/// Returns the value of a test parameter, and records it. The case's override, clamped to the
+/// range, takes precedence over `value`, which comes from the seed.
 pub(super) fn on_draw(name: &str, (min, max): (u64, u64), value: u64) -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         let Some(trial) = trial else { return value };

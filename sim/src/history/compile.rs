@@ -1,48 +1,51 @@
-//! A history in numbers: keys by their order, values by their first appearance, answered operations by their revision.
+//! Preprocesses a history for the search: interns keys and values, sorts completed operations by
+//! revision, and partitions the keys into independent groups.
 //!
-//! This file finds what needs no search: answers that do not fit their questions, two writes at one revision, and
-//! operations whose revisions contradict real time.
+//! This module also finds the errors that need no search: responses that do not match their
+//! requests, two writes at one revision, and revisions that contradict real-time order.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 use super::{CompareCondition, History, HistoryError, Keys, Operation, Step, StepResult};
 
-/// A history in numbers.
+/// A history whose keys and values are replaced by integer IDs.
 #[derive(Debug)]
 pub(super) struct Compiled {
-    /// The names of the keys, in order.
+    /// All keys in sorted order. A key's ID is its index.
     pub(super) keys: Vec<String>,
-    /// The values by their numbers.
+    /// All values, indexed by ID.
     pub(super) values: Vec<String>,
-    /// Answered operations, in the order of their revisions; at one revision the write comes first.
+    /// The completed operations, sorted by revision. Within a revision, the write comes first.
     pub(super) completed: Vec<Completed>,
     pub(super) indeterminate: Vec<Indeterminate>,
-    /// Revisions of answered writes.
+    /// The revisions of the completed writes.
     pub(super) write_revisions: BTreeSet<i64>,
-    /// What no answered write has written, as it was seen.
+    /// The observed effects of writes that have no response.
     pub(super) observed: ObservedWrites,
-    /// Revisions that cannot be those of a write that nobody has seen: runs from and to, in order.
+    /// Sorted, inclusive ranges of revisions that belong to a completed or observed write, and so
+    /// are unavailable to an unobserved write.
     blocked: Vec<(i64, i64)>,
-    /// The number of the group that each key belongs to.
+    /// The group number of each key, indexed by key ID.
     pub(super) group_of: Vec<u32>,
     pub(super) groups: usize,
 }
 
-/// What was seen at revisions that no answered write has.
+/// The versions that responses revealed at revisions that no completed write has. Only
+/// indeterminate writes can explain them.
 #[derive(Debug, Default)]
 pub(super) struct ObservedWrites {
-    /// The value of a key that changed at this revision.
+    /// The observed value, keyed by (key, mod revision).
     pub(super) value_at: HashMap<(u32, i64), u32>,
-    /// The revisions at which this key got this value.
+    /// The observed mod revisions, keyed by (key, value).
     pub(super) revisions_of: HashMap<(u32, u32), Vec<i64>>,
     revisions: BTreeSet<i64>,
 }
 
-/// What an operation asks for.
+/// The request of an operation, with interned keys and values.
 #[derive(Clone, Debug)]
 pub(super) struct CompiledRequest {
-    /// Its place in the history.
+    /// The operation's index in the history.
     pub(super) operation: usize,
     pub(super) compares: Vec<(u32, Condition)>,
     pub(super) success: Vec<Action>,
@@ -62,7 +65,7 @@ pub(super) enum Action {
     Delete(Range<u32>),
 }
 
-/// An answered operation.
+/// An operation that received a response.
 #[derive(Debug)]
 pub(super) struct Completed {
     pub(super) request: CompiledRequest,
@@ -71,33 +74,36 @@ pub(super) struct Completed {
     pub(super) revision: i64,
     pub(super) succeeded: bool,
     pub(super) writes: bool,
-    /// What each step of the chosen list found.
+    /// The result of each step in the branch that ran.
     pub(super) results: Vec<ActionResult>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum ActionResult {
     Put,
-    /// (key, value, mod revision).
+    /// The (key, value, mod revision) of each pair that a read returned.
     Got(Vec<(u32, u32, i64)>),
     Deleted(i64),
 }
 
-/// An operation without an answer.
+/// A write without a response, which may or may not have taken effect.
 #[derive(Debug)]
 pub(super) struct Indeterminate {
     pub(super) request: CompiledRequest,
     pub(super) began_ns: u64,
-    /// It cannot have been done at this revision or before.
+    /// The highest revision returned before the operation started. The write can only have a higher
+    /// revision.
     pub(super) floor: i64,
-    /// Operations of one kind are interchangeable: they differ at most in values that nobody has ever seen.
+    /// The equivalence class. Operations of one kind are interchangeable, because they differ only
+    /// in values that were never read or compared.
     pub(super) kind: u32,
-    /// It touches one key, and nobody has seen a value of it.
+    /// Whether the operation touches a single key, and none of the values that it writes was ever
+    /// read or compared.
     pub(super) is_unobserved: bool,
 }
 
 impl CompiledRequest {
-    /// The keys that it looks at or changes.
+    /// Returns the key ranges that the request compares, reads or writes.
     pub(super) fn key_ranges(&self) -> impl Iterator<Item = Range<u32>> + '_ {
         let compared = self.compares.iter().map(|(key, _)| *key..*key + 1);
         let actions = self.success.iter().chain(&self.failure);
@@ -128,7 +134,7 @@ impl Compiled {
                 let writes = |action: &Action| !matches!(action, Action::Get(_));
                 let mut actions = request.success.iter().chain(&request.failure);
                 if !actions.any(writes) {
-                    continue; // It can have changed nothing.
+                    continue; // A read without a response has no effect.
                 }
                 indeterminate.push(Indeterminate {
                     request,
@@ -225,7 +231,7 @@ impl Compiled {
         Ok(())
     }
 
-    /// The first revision after this one that a write may have that nobody has seen.
+    /// Returns the first revision after `revision` that belongs to no completed or observed write.
     pub(super) fn next_free_revision(&self, revision: i64) -> i64 {
         let next = revision + 1;
         let run = self.blocked.partition_point(|(_, last)| *last < next);
@@ -245,12 +251,14 @@ impl Compiled {
         }
     }
 
-    /// Keys that one operation touches, or that were seen to change at one revision, are judged together.
+    /// Partitions the keys into independent groups. Two keys share a group if one operation touches
+    /// both, or if reads returned the same mod revision for both.
     fn partition_keys(&mut self) {
         let mut sets = UnionFind::new(self.keys.len());
         let completed = self.completed.iter().map(|it| &it.request);
         let indeterminate = self.indeterminate.iter().map(|it| &it.request);
-        // Ranges that cover a key and the next one, as what begins and ends there.
+        // A difference array: its prefix sum at a key counts the ranges that cover both that key
+        // and the next.
         let mut joins = vec![0_i64; self.keys.len() + 1];
         for request in completed.chain(indeterminate) {
             let ranges = request.key_ranges().filter(|keys| !keys.is_empty());
@@ -340,7 +348,8 @@ impl ObservedWrites {
     }
 }
 
-/// Numbers the kinds of unknown operations.
+/// Assigns each indeterminate write its equivalence class, and marks the writes whose values were
+/// never observed.
 fn set_kinds(
     completed: &[Completed],
     indeterminate: &mut [Indeterminate],
@@ -375,18 +384,18 @@ fn set_kinds(
             normalized(&request.failure),
         );
         let touched: BTreeSet<_> = request.key_ranges().flatten().collect();
-        let observed_values = |action: &Action| match action {
+        let is_observed = |action: &Action| match action {
             Action::Put { value, .. } => observed_values.contains(value),
             _ => false,
         };
         let mut actions = request.success.iter().chain(&request.failure);
-        it.is_unobserved = touched.len() == 1 && !actions.any(observed_values);
+        it.is_unobserved = touched.len() == 1 && !actions.any(is_observed);
         let next = kinds.len() as u32;
         it.kind = *kinds.entry(kind).or_insert(next);
     }
 }
 
-/// Numbers in order, as runs from and to.
+/// Merges ascending numbers into inclusive ranges of consecutive values.
 fn consecutive_runs<'a>(numbers: impl Iterator<Item = &'a i64>) -> Vec<(i64, i64)> {
     let mut runs: Vec<(i64, i64)> = Vec::new();
     for &number in numbers {
@@ -398,7 +407,7 @@ fn consecutive_runs<'a>(numbers: impl Iterator<Item = &'a i64>) -> Vec<(i64, i64
     runs
 }
 
-/// The answered operations by their end: the highest revision that had been answered by some time.
+/// Iterates over completed operations by end time, tracking the highest revision returned so far.
 struct FinishedCursor<'a> {
     by_end: std::iter::Peekable<std::vec::IntoIter<&'a Completed>>,
     highest: Option<&'a Completed>,
@@ -414,7 +423,8 @@ impl<'a> FinishedCursor<'a> {
         }
     }
 
-    /// Of those that ended before this time, the one with the highest revision. Times must not go back.
+    /// Returns the operation with the highest revision among those that finished before `began_ns`.
+    /// Successive calls must pass nondecreasing times.
     fn before(&mut self, began_ns: u64) -> Option<&'a Completed> {
         while let Some(it) = self.by_end.next_if(|it| it.ended_ns < began_ns) {
             if self
@@ -428,7 +438,7 @@ impl<'a> FinishedCursor<'a> {
     }
 }
 
-/// The numbers of keys and values.
+/// Maps keys and values to integer IDs.
 struct Interner {
     keys: Vec<String>,
     values: Vec<String>,
@@ -518,7 +528,7 @@ impl Interner {
         actions
     }
 
-    /// `None` if the result is one of another step.
+    /// Interns the result of one step. Returns `None` if the result is not valid for `action`.
     fn result(&mut self, action: &Action, found: &StepResult) -> Option<ActionResult> {
         Some(match (action, found) {
             (Action::Put { .. }, StepResult::Put) => ActionResult::Put,
@@ -542,7 +552,7 @@ impl Interner {
     }
 }
 
-/// Sets of keys that grow together.
+/// A union-find structure over key IDs.
 struct UnionFind(Vec<u32>);
 
 impl UnionFind {

@@ -1,9 +1,13 @@
-//! Histories for Elle, the checker of the Clojure world: an EDN vector of a history of transactions on registers
-//! (`rw-register`).
+//! Exports a history for Elle, Jepsen's transactional consistency checker, as an EDN vector of
+//! `rw-register` transactions.
 //!
-//! Elle knows reads and writes of unique values and nothing else. So a deletion writes a value that is never read; a
-//! key that is absent was read as `nil` if nobody can have deleted it, and is left out otherwise; and a transaction
-//! that was carried out because a key had a revision has read the value of that revision, if anybody has seen it.
+//! Elle supports only reads and writes of unique values, so other operations are translated:
+//!
+//! - A delete writes a unique value that is never read.
+//! - A read of an absent key returns `nil` if no delete can have preceded it, and is omitted
+//!   otherwise.
+//! - A successful mod revision comparison reads the value at that revision, if the history reveals
+//!   it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +15,11 @@ use serde_json::Value;
 
 use super::{CompareCondition, History, Keys, Operation, OperationResponse, Step, StepResult};
 
-/// Between the numbers of the processes that a client is in turn: one ends with each operation that nobody answers.
+/// The amount added to a client's process ID after each operation without a response, because such
+/// an operation ends the process in Elle.
 const PROCESS_ID_STRIDE: u64 = 100_000;
 
-/// A history as Elle's operations.
+/// Formats a history as an EDN vector of Elle operations.
 pub fn write_elle(history: &History) -> String {
     let key_index = KeyIndex::of(history);
     let mut events = Vec::new();
@@ -24,7 +29,7 @@ pub fn write_elle(history: &History) -> String {
             continue;
         }
         events.push((operation.began_ns, 0, number, ":invoke", invoked.clone()));
-        // What nobody answers may happen until the end.
+        // An operation without a response may take effect at any time until the end of the history.
         events.push(match &operation.answer {
             None => (u64::MAX, 1, number, ":info", invoked),
             Some(response) => {
@@ -39,7 +44,7 @@ pub fn write_elle(history: &History) -> String {
             }
         });
     }
-    // What begins when something else ends is concurrent to it.
+    // On equal timestamps, sort invocations first, so that the operations count as concurrent.
     events.sort_by_key(|(at_ns, order, number, ..)| (*at_ns, *order, *number));
     let processes = processes(history);
     let last = events.iter().map(|event| event.0);
@@ -56,7 +61,7 @@ pub fn write_elle(history: &History) -> String {
     format!("[{}]\n", lines.collect::<Vec<_>>().join("\n "))
 }
 
-/// The process that carries out each operation.
+/// Returns the Elle process ID of each operation.
 fn processes(history: &History) -> Vec<u64> {
     let mut order: Vec<_> = (0..history.0.len()).collect();
     order.sort_by_key(|number| history.0[*number].began_ns);
@@ -71,12 +76,12 @@ fn processes(history: &History) -> Vec<u64> {
     processes
 }
 
-/// What the history as a whole says of its keys.
+/// Per-key information collected from the whole history.
 struct KeyIndex<'a> {
     keys: BTreeSet<&'a str>,
-    /// The values by key and revision.
+    /// The values that were read or written, keyed by (key, mod revision).
     values: BTreeMap<(&'a str, i64), &'a str>,
-    /// When a key may first have been deleted.
+    /// For each key, the start time of the earliest operation that may have deleted it.
     first_delete_ns: BTreeMap<&'a str, u64>,
 }
 
@@ -141,7 +146,8 @@ impl<'a> KeyIndex<'a> {
         self.keys.iter().copied().filter(is_in)
     }
 
-    /// What an operation reads and writes: as it was asked, or as it was answered.
+    /// Returns an operation's reads and writes as Elle micro-operations: those of the invocation if
+    /// `response` is `None`, and those of the completion otherwise.
     fn micro_operations(
         &self,
         number: usize,
@@ -203,7 +209,7 @@ fn executed_branch<'a>(operation: &'a Operation, response: &OperationResponse) -
     }
 }
 
-/// A text as EDN has it: the escapes are those of JSON.
+/// Quotes a string for EDN, which uses the same escapes as JSON.
 fn edn_string(text: &str) -> String {
     Value::from(text).to_string()
 }

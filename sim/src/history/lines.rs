@@ -1,4 +1,5 @@
-//! Histories as lines of JSON, one operation a line (see `docs/simulation/testing-your-code.md`).
+//! Reads and writes histories as JSON Lines, one operation per line. See
+//! `docs/simulation/testing-your-code.md` for the format.
 
 use std::fmt;
 use std::io::BufRead;
@@ -10,12 +11,12 @@ use super::{
     StepResult,
 };
 
-/// A line that cannot be read.
+/// An error in one line of a history file.
 #[derive(Debug)]
 pub struct LineError {
-    /// Its number, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// A description of the error.
     pub reason: String,
 }
 
@@ -25,7 +26,7 @@ impl fmt::Display for LineError {
     }
 }
 
-/// Reads a history. Empty lines are skipped; the second list has the line of each operation.
+/// Parses a history, skipping empty lines. Also returns the line number of each operation.
 pub fn read_lines(input: impl BufRead) -> Result<(History, Vec<usize>), LineError> {
     let (mut operations, mut lines) = (Vec::new(), Vec::new());
     for (line, text) in (1..).zip(input.lines()) {
@@ -42,10 +43,12 @@ pub fn read_lines(input: impl BufRead) -> Result<(History, Vec<usize>), LineErro
     Ok((History(operations), lines))
 }
 
-/// An operation as a line, without its end.
+/// Formats an operation as one line of JSON, without a trailing newline.
 pub fn write_line(operation: &Operation) -> String {
     let mut line = json!({"client": operation.client, "began_ns": operation.began_ns});
-    let fields = line.as_object_mut().expect("an object");
+    let fields = line
+        .as_object_mut()
+        .expect("the line was built as a JSON object");
     let is_plain = operation.compares.is_empty() && operation.failure.is_empty();
     match &operation.success[..] {
         [step] if is_plain => {
@@ -73,7 +76,7 @@ pub fn write_line(operation: &Operation) -> String {
     line.to_string()
 }
 
-/// What an operation asks for, as a transaction.
+/// Encodes an operation's request as a JSON transaction.
 pub(super) fn txn_to_json(operation: &Operation) -> Value {
     let compares = operation.compares.iter().map(|compare| match &compare.is {
         CompareCondition::ModRevision(revision) => {
@@ -95,7 +98,7 @@ pub(super) fn txn_to_json(operation: &Operation) -> Value {
     })
 }
 
-/// What came back of a transaction.
+/// Encodes a response as the JSON result of a transaction.
 pub(super) fn response_to_json(response: &OperationResponse) -> Value {
     let results = response.results.iter();
     let results = results.map(|found| Value::Object(result_to_json(found)));
@@ -132,7 +135,8 @@ fn result_to_json(found: &StepResult) -> Map<String, Value> {
     Map::from_iter([(name.to_owned(), value)])
 }
 
-/// The fields of an object, taken one by one: what is left over is a mistake.
+/// Reads the fields of a JSON object, and tracks which were read so that unknown fields can be
+/// rejected.
 struct Fields<'a> {
     context: &'a str,
     object: &'a Map<String, Value>,

@@ -1,20 +1,21 @@
-//! Histories of a key-value store as its clients saw them, and whether they are linearizable: nothing of a server is
-//! needed, neither its log nor this simulator.
+//! Black-box linearizability checker for client histories of a key-value store. It needs neither
+//! the server's log nor the simulator.
 //!
-//! An operation has a beginning and, if it was answered, an end on one clock. Each answer names the store's revision, as
-//! etcd's headers do: a write's own, or the one that a read was answered from. What was not answered may have happened
-//! at any time after its beginning, or never.
+//! Each operation has a start time and, if it received a response, an end time, all on one clock.
+//! Like an etcd header, each response carries a revision: the one that a write created, or the one
+//! that a read was served from. An operation without a response is *indeterminate*: it may have
+//! taken effect at any time after it started, or never.
 //!
 //! ```text
-//!   lines ─► History ─► Compiled: keys and values as numbers, in groups that no operation connects
-//!                          │ order of revisions against real time: one pass
-//!                          └ each group by itself: a search for what became of the unknown writes
+//!   JSON lines ─► History ─► Compiled: interned keys and values, in independent key groups
+//!                               ├ one pass: revision order against real-time order
+//!                               └ per group: a search over the indeterminate writes
 //! ```
 //!
-//! Revisions put the answered operations in the only order that they can have, so that nothing but the unknown writes is
-//! left to search for (Wing and Gong's search with memory, as Lowe made it: sets of states, each reached state kept
-//! once). An unknown write is only supposed where an answer cannot be explained without it, at a revision that no
-//! answered write has.
+//! Revisions fix the order of the completed operations, so only the indeterminate writes need a
+//! search. It uses Wing and Gong's algorithm with Lowe's memoization, keeping each reachable state
+//! once. An indeterminate write is assumed to have taken effect only if a response requires it, and
+//! only at a revision that no completed write has.
 
 mod compile;
 mod elle;
@@ -32,45 +33,46 @@ pub use porcupine::write_porcupine;
 
 use compile::Compiled;
 
-/// Steps that a search may take before it gives up: a second or so.
+/// The default limit on search steps, which takes about one second to reach.
 pub const STEPS_MAX: u64 = 20_000_000;
 
-/// What clients saw.
+/// The operations that clients invoked, with the responses that they received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History(pub Vec<Operation>);
 
-/// One operation: a transaction, even if it has one step and no condition.
+/// One client operation. Every operation is modeled as a transaction, so a plain put has one step
+/// and no comparisons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The client that asked; only shown.
+    /// The ID of the client that sent the request. It does not affect the verdict.
     pub client: u64,
-    /// When it was sent.
+    /// The time at which the client sent the request.
     pub began_ns: u64,
-    /// If all of these hold, `success` is done, otherwise `failure`.
+    /// The comparisons. If all hold, the `success` steps run; otherwise, the `failure` steps run.
     pub compares: Vec<Compare>,
-    /// What was wanted.
+    /// The steps that run if all comparisons hold.
     pub success: Vec<Step>,
-    /// What was wanted if a condition fails.
+    /// The steps that run if any comparison fails.
     pub failure: Vec<Step>,
-    /// What came back; `None` if nothing did, or nothing that says whether it happened.
+    /// The response, or `None` if the outcome is indeterminate, for example after a timeout.
     pub answer: Option<OperationResponse>,
 }
 
-/// A condition on one key.
+/// A transaction's comparison on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// The key.
+    /// The key to compare.
     pub key: String,
-    /// What it must be.
+    /// The condition that the key must satisfy.
     pub is: CompareCondition,
 }
 
-/// What a key must be.
+/// The condition that a comparison tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompareCondition {
-    /// Last changed at this revision; 0 is absent.
+    /// The key has this mod revision. A value of 0 means that the key does not exist.
     ModRevision(i64),
-    /// There, with this value.
+    /// The key exists and has this value.
     Value(String),
 }
 
@@ -79,9 +81,9 @@ pub enum CompareCondition {
 pub enum Step {
     /// Writes a key.
     Put {
-        /// The key.
+        /// The key to write.
         key: String,
-        /// Its value.
+        /// The value to write.
         value: String,
     },
     /// Reads keys.
@@ -90,91 +92,93 @@ pub enum Step {
     Delete(Keys),
 }
 
-/// One key, or those from `key` to before `range_end`, in etcd's way.
+/// A single key, or the half-open range from `key` to `range_end`, as in etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
-    /// The first.
+    /// The single key, or the start of the range.
     pub key: String,
-    /// The end, if it is a range.
+    /// The exclusive end of the range, or `None` for a single key. `"\0"` means that the range has
+    /// no end.
     pub range_end: Option<String>,
 }
 
-/// What came back.
+/// The response to an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperationResponse {
-    /// When.
+    /// The time at which the client received the response.
     pub ended_ns: u64,
-    /// The revision in its header.
+    /// The revision in the response header.
     pub revision: i64,
-    /// Whether the conditions held.
+    /// Whether all comparisons held.
     pub succeeded: bool,
-    /// What each step did.
+    /// The result of each step in the branch that ran.
     pub results: Vec<StepResult>,
 }
 
-/// What a step did.
+/// The result of one step of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepResult {
-    /// It put.
+    /// The put succeeded.
     Put,
-    /// It read all of these, in the order of their keys.
+    /// The key-value pairs that a read returned, sorted by key.
     Got(Vec<KeyValue>),
-    /// It deleted so many.
+    /// The number of keys that a delete removed.
     Deleted(i64),
 }
 
-/// A key as it was read.
+/// A key-value pair that a read returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValue {
     /// The key.
     pub key: String,
-    /// Its value.
+    /// The value.
     pub value: String,
-    /// When it was changed last.
+    /// The revision at which the key was last modified.
     pub mod_revision: i64,
 }
 
-/// How much was compared.
+/// Statistics from a successful linearizability check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckStats {
-    /// Answered operations that wrote.
+    /// The number of completed operations that changed the store.
     pub writes: usize,
-    /// Answered operations that did not.
+    /// The number of completed operations that changed nothing.
     pub reads: usize,
-    /// Operations without an answer.
+    /// The number of indeterminate writes, which received no response.
     pub unknown: usize,
-    /// Of these, the writes that others have seen.
+    /// The number of indeterminate writes that the checker assumed to have taken effect.
     pub unknown_seen: usize,
-    /// Groups of keys that were judged by themselves.
+    /// The number of independent key groups, each of which was checked separately.
     pub groups: usize,
-    /// Steps of the search.
+    /// The number of search steps taken.
     pub steps: u64,
-    /// The most states that were possible at one time.
+    /// The peak number of candidate states during the search.
     pub states_max: usize,
 }
 
-/// Why a history was not found linearizable.
+/// The reason why the checker did not accept a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HistoryError {
-    /// It is not.
+    /// The history is not linearizable.
     Violation {
-        /// The operation (from 0) that cannot be explained.
+        /// The zero-based index of the operation that no linearization explains.
         operation: usize,
-        /// Another one that it contradicts, if it is that simple.
+        /// The index of a second operation, if the two contradict each other directly.
         other: Option<usize>,
-        /// What is wrong.
+        /// A description of the contradiction.
         reason: String,
     },
-    /// An operation makes no sense by itself: its answer does not fit what was asked.
+    /// An operation is invalid by itself, for example because its response does not match its
+    /// request.
     Malformed {
-        /// The operation, from 0.
+        /// The zero-based index of the invalid operation.
         operation: usize,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
-    /// The search became too long.
+    /// The search reached its limit without a verdict.
     GaveUp {
-        /// Where it was.
+        /// The zero-based index of the operation at which the search stopped.
         operation: usize,
     },
 }
@@ -205,13 +209,13 @@ impl std::fmt::Display for HistoryError {
 }
 
 impl History {
-    /// Whether there is an order of its operations that a single store could have carried them out in, with these
-    /// revisions, such that what had ended before something else began comes before it.
+    /// Checks that the history is linearizable: a single store could have executed the operations
+    /// in an order that respects real time, and returned these results and revisions.
     pub fn check(&self) -> Result<CheckStats, HistoryError> {
         self.check_with_limit(STEPS_MAX)
     }
 
-    /// The same with another limit on the search.
+    /// Like [`Self::check`], but gives up after `steps_max` search steps.
     pub fn check_with_limit(&self, steps_max: u64) -> Result<CheckStats, HistoryError> {
         let compiled = Compiled::new(self)?;
         compiled.check_real_time()?;
@@ -220,23 +224,23 @@ impl History {
 }
 
 impl Operation {
-    /// Puts one key.
+    /// Creates an operation that puts one key.
     pub fn put(client: u64, began_ns: u64, key: &str, value: &str) -> Self {
         let (key, value) = (key.to_owned(), value.to_owned());
         Self::of(client, began_ns, Step::Put { key, value })
     }
 
-    /// Reads one key.
+    /// Creates an operation that reads one key.
     pub fn get(client: u64, began_ns: u64, key: &str) -> Self {
         Self::of(client, began_ns, Step::Get(Keys::one(key)))
     }
 
-    /// Deletes one key.
+    /// Creates an operation that deletes one key.
     pub fn delete(client: u64, began_ns: u64, key: &str) -> Self {
         Self::of(client, began_ns, Step::Delete(Keys::one(key)))
     }
 
-    /// Does one thing.
+    /// Creates an operation with a single step, no comparisons and no response.
     pub fn of(client: u64, began_ns: u64, step: Step) -> Self {
         Self {
             client,
@@ -248,7 +252,7 @@ impl Operation {
         }
     }
 
-    /// With its answer.
+    /// Attaches a response in which all comparisons held.
     pub fn with_response(mut self, ended_ns: u64, revision: i64, results: Vec<StepResult>) -> Self {
         self.answer = Some(OperationResponse {
             ended_ns,
@@ -261,7 +265,7 @@ impl Operation {
 }
 
 impl Keys {
-    /// One key.
+    /// Selects a single key.
     pub fn one(key: &str) -> Self {
         Self {
             key: key.to_owned(),

@@ -1,8 +1,10 @@
-//! Histories for Porcupine, the checker of the Go world: a JSON array of its operations.
+//! Exports a history for Porcupine, a linearizability checker written in Go, as a JSON array of
+//! operations.
 //!
-//! Each operation is a transaction, as in [`Operation`], with the fields that the lines of a history have. `Metadata` is
-//! the group of keys that it belongs to: groups can be judged apart. What was not answered has no `Output` and returns
-//! after everything else. `sim/porcupine` has the model that goes with it.
+//! Each [`Operation`](super::Operation) becomes a transaction with the same fields as in the JSON
+//! Lines format. `Metadata` holds its key group, so that groups can be checked separately. An
+//! operation without a response has no `Output` and returns after all others. The matching
+//! Porcupine model is in `sim/porcupine`.
 
 use serde_json::{Value, json};
 
@@ -10,7 +12,8 @@ use super::compile::Compiled;
 use super::lines::{response_to_json, txn_to_json};
 use super::{History, HistoryError};
 
-/// A history as Porcupine's operations, or what makes no sense in it.
+/// Formats a history as Porcupine operations. Fails if an operation is malformed or two writes
+/// share a revision.
 pub fn write_porcupine(history: &History) -> Result<String, HistoryError> {
     let compiled = Compiled::new(history)?;
     let times = history.0.iter().map(|operation| {
@@ -20,7 +23,7 @@ pub fn write_porcupine(history: &History) -> Result<String, HistoryError> {
     let after_all = times.max().unwrap_or(0) + 1;
     let completed = compiled.completed.iter().map(|it| &it.request);
     let indeterminate = compiled.indeterminate.iter().map(|it| &it.request);
-    // Unanswered reads are among neither of them.
+    // Reads without a response are in neither list, so they are omitted.
     let mut request: Vec<_> = completed.chain(indeterminate).collect();
     request.sort_by_key(|request| request.operation);
     let operations = request.into_iter().filter_map(|request| {

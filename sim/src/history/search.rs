@@ -1,66 +1,71 @@
-//! What became of the unknown writes: a search over states, group by group, in the order of the revisions.
+//! The linearizability search: decides which indeterminate writes took effect, one key group at a
+//! time, in revision order.
 //!
-//! All states that explain what was answered so far are kept, each once. An answered operation is compared with each of
-//! them; where it does not fit, unknown writes are supposed until it does, each at a revision of its own that no
-//! answered write has, after everything that had ended when it began, and not before anything that would have seen it.
-//! A state that cannot be made to fit is dropped. When none is left the history is no history of one store.
+//! The search keeps the set of distinct states that explain all responses so far. If the next
+//! response does not match a state, the search assumes that indeterminate writes took effect until
+//! it does. Each assumed write gets a revision of its own, which must be unused by completed
+//! writes, above the write's real-time floor, and consistent with earlier reads. A state that
+//! cannot be made to match is dropped. If no state remains, the history is not linearizable.
 //!
-//! Supposing late is enough: an unknown write changes nothing that is asked before somebody sees one of its keys, and it
-//! may be put at an earlier revision even then. Unknown writes that ask for the same are interchangeable, so that one of
-//! them stands for all.
+//! Assuming writes lazily is sufficient: a write has no visible effect until one of its keys is
+//! observed, and it can still be given an earlier revision then. Equivalent indeterminate writes
+//! are interchangeable, so only one of them is tried.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
-use super::compile::{Action, ActionResult as Found, Compiled, Completed, Condition};
+use super::compile::{Action, ActionResult, Compiled, Completed, Condition};
 use super::state::{ABSENT, State};
 use super::{CheckStats, HistoryError};
 
-/// Unknown writes that are supposed at most to explain one answer.
+/// The maximum number of indeterminate writes that may be assumed to explain one response.
 const ASSUMED_WRITES_MAX: u32 = 8;
 
-/// Unknown operations that may change a key, in the order of their floors.
+/// The indeterminate writes that may change one key, by category. Each list is sorted by real-time
+/// floor.
 #[derive(Clone, Debug, Default)]
 struct Writers {
-    /// Those that give it a value (or [`ABSENT`]) that somebody has seen, or touch other keys, too.
+    /// The writes that fit none of the other lists, such as those with an observed value or several
+    /// keys. Keyed by the written value, or [`ABSENT`] for a delete.
     by_value: BTreeMap<u32, Vec<u32>>,
-    /// Puts of values that nobody has seen.
+    /// Unconditional puts of values that were never observed.
     puts: Vec<u32>,
-    /// The same under a condition.
+    /// Compare-and-swap operations whose values were never observed.
     swaps: Vec<u32>,
-    /// Deletions of this key alone.
+    /// Unconditional deletes of only this key.
     deletions: Vec<u32>,
 }
 
-/// What a key must be.
+/// A condition that a key must satisfy for a response to match.
 #[derive(Clone, Copy, Debug)]
 enum Requirement {
     Is(Condition),
-    /// Something else than it is.
+    /// The key must change from its current state, in any way.
     Different,
 }
 
-/// An answer that a state does not explain.
+/// A description of why a response does not match a state.
 struct Mismatch(String);
 
-/// One group of keys.
+/// The search over one independent group of keys.
 struct GroupSearch<'a> {
     compiled: &'a Compiled,
-    /// The first of its keys has this place; a range of keys is a range here.
+    /// Maps a key ID to its index within its group. A range of key IDs maps to a contiguous range.
     local_index_of: &'a [u32],
-    /// Its keys, in order.
+    /// The IDs of the group's keys, in ascending order.
     keys: Vec<u32>,
-    /// For each of its keys: the unknown operations that may change it.
+    /// For each key of the group, the indeterminate writes that may change it.
     writers: Vec<Writers>,
     steps: u64,
     steps_max: u64,
-    /// Something was not tried because there was too much.
+    /// Whether a limit cut the search short for the current operation, so that a failure is
+    /// inconclusive.
     hit_limit: bool,
-    /// Whether a put and a swap that would do are both tried.
+    /// Whether to try both a put and a compare-and-swap when either could explain a response.
     is_thorough: bool,
 }
 
-/// Judges group by group.
+/// Checks each key group independently, within a total of `steps_max` steps.
 pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, HistoryError> {
     let mut stats = CheckStats {
         unknown: compiled.indeterminate.len(),
@@ -90,7 +95,8 @@ pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, 
         let mut group = GroupSearch::new(compiled, &local_index_of, keys, steps_max - stats.steps);
         let mut found = group.run(&completed, &mut stats.states_max);
         if matches!(found, Err(HistoryError::Violation { .. })) {
-            // What is tried first is nearly always enough, and much less; who is to be found guilty gets the rest, too.
+            // The fast search almost always suffices, but can miss a valid order. Confirm a
+            // violation with the thorough search.
             group.is_thorough = true;
             found = group.run(&completed, &mut stats.states_max);
         }
@@ -159,7 +165,8 @@ impl<'a> GroupSearch<'a> {
         self.local_index_of[key as usize] as usize
     }
 
-    /// One of the states that explain everything.
+    /// Processes the group's completed operations in revision order, and returns one final state
+    /// that explains them all.
     fn run(
         &mut self,
         completed: &[&Completed],
@@ -191,8 +198,8 @@ impl<'a> GroupSearch<'a> {
                 }
             }
             if next.len() > 1 {
-                let mut completed = HashSet::new();
-                next.retain(|state| completed.insert(state.hash));
+                let mut hashes = HashSet::new();
+                next.retain(|state| hashes.insert(state.hash));
             }
             *states_max = next.len().max(*states_max);
             states = next;
@@ -200,7 +207,7 @@ impl<'a> GroupSearch<'a> {
                 if self.hit_limit {
                     return Err(HistoryError::GaveUp { operation });
                 }
-                let Mismatch(reason) = first.expect("some state did not fit");
+                let Mismatch(reason) = first.expect("a state is dropped only after a mismatch");
                 return Err(HistoryError::Violation {
                     operation,
                     other: None,
@@ -211,7 +218,8 @@ impl<'a> GroupSearch<'a> {
         Ok(states.swap_remove(0))
     }
 
-    /// Supposes unknown writes until the answer fits.
+    /// Assumes up to `depth_left` indeterminate writes until the response matches, and adds each
+    /// resulting state to `into`.
     fn explain(
         &mut self,
         state: &State,
@@ -240,7 +248,9 @@ impl<'a> GroupSearch<'a> {
         }
     }
 
-    /// The states in which this unknown operation was done at this revision, after others if it needs them.
+    /// Returns the states in which the indeterminate write `write_id` took effect at
+    /// `write_revision`. If its comparisons depend on other indeterminate writes, those are assumed
+    /// first.
     fn assume(
         &mut self,
         state: &State,
@@ -276,7 +286,8 @@ impl<'a> GroupSearch<'a> {
         states
     }
 
-    /// What keys must be for an answer to fit.
+    /// Returns the keys that may have to change for the response to match `state`, each with its
+    /// requirement.
     fn requirements(&self, state: &State, completed: &Completed) -> Vec<(usize, Requirement)> {
         let mut requirements = Vec::new();
         let mut is_exact = BTreeSet::new();
@@ -289,8 +300,8 @@ impl<'a> GroupSearch<'a> {
         let absent = Condition::ModRevision(0);
         for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
             let found = match result {
-                Found::Got(found) => &found[..],
-                Found::Deleted(0) => &[],
+                ActionResult::Got(found) => &found[..],
+                ActionResult::Deleted(0) => &[],
                 _ => continue,
             };
             let mut found = found.iter().peekable();
@@ -310,7 +321,7 @@ impl<'a> GroupSearch<'a> {
         {
             need(self.local_index(*key), *condition);
         }
-        // Conditions that should have failed, and counts that are others, say only that something is different.
+        // A failed comparison or a delete count shows only that some key may differ, not its value.
         let deletes = completed
             .executed_branch()
             .iter()
@@ -332,7 +343,8 @@ impl<'a> GroupSearch<'a> {
         requirements
     }
 
-    /// Unknown operations that may help, each with the revision that it would have.
+    /// Returns the indeterminate writes that may satisfy `requirements`, each with a possible
+    /// revision of at most `last`.
     fn candidates(
         &self,
         state: &State,
@@ -362,12 +374,12 @@ impl<'a> GroupSearch<'a> {
             let of_value = required_value.and_then(|value| writers.by_value.get_key_value(&value));
             let all = writers.by_value.iter().filter(|_| required_value.is_none());
             let mut kinds = HashSet::new();
-            for (value, write_id) in of_value.into_iter().chain(all) {
+            for (value, write_ids) in of_value.into_iter().chain(all) {
                 let is_new = |write_id: &u32| {
                     let kind = self.compiled.indeterminate[*write_id as usize].kind;
                     self.is_available(state, *write_id, last) && kinds.insert((*value, kind))
                 };
-                writes.extend(write_id.iter().copied().filter(is_new));
+                writes.extend(write_ids.iter().copied().filter(is_new));
             }
             for write_id in writes {
                 let revisions = self.candidate_revisions(state, write_id, index, (at, last));
@@ -389,12 +401,15 @@ impl<'a> GroupSearch<'a> {
 
     fn first_available(&self, state: &State, write_ids: &[u32], last: i64) -> Option<u32> {
         let mut write_ids = write_ids.iter().copied();
-        write_ids.find(|write_ids| self.is_available(state, *write_ids, last))
+        write_ids.find(|write_id| self.is_available(state, *write_id, last))
     }
 
-    /// Writes of something that nobody has seen. A swap that would be done now, and has a revision left, goes before any
-    /// put, since it is good for less later; a thorough search tries both, since the put may leave a revision free that
-    /// something else needs. A swap that would not be done is only tried where there is nothing else.
+    /// Returns the writes of never-observed values that are worth trying for one key.
+    ///
+    /// A compare-and-swap that would succeed and has a free revision is preferred over a put,
+    /// because it is less likely to be usable later. The thorough search tries both, because the
+    /// put may leave a revision free for another write. A compare-and-swap that would fail is tried
+    /// only if there is no other candidate.
     fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
         let writers = &self.writers[index];
         let available = writers.swaps.iter().copied();
@@ -427,8 +442,9 @@ impl<'a> GroupSearch<'a> {
             .collect()
     }
 
-    /// The revisions that an unknown write may have: `at`, or those at which somebody saw its value, or one at which
-    /// nobody saw anything.
+    /// Returns the revisions up to `last` at which an indeterminate write may have taken effect.
+    /// This is `at` if given. Otherwise, it is each revision at which the write's value was
+    /// observed, or an unobserved revision.
     fn candidate_revisions(
         &self,
         state: &State,
@@ -459,7 +475,8 @@ impl<'a> GroupSearch<'a> {
             }
         }
         if may_be_unobserved {
-            // As early as possible, to leave room; or after what somebody has seen that it may contradict.
+            // Try the earliest free revision, which leaves room for other writes. Also try the
+            // first one after the latest comparison, which the write might otherwise contradict.
             let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
             for after in [Some(after), last_compared.filter(|at| *at > after)] {
                 let Some(after) = after else { continue };
@@ -473,7 +490,8 @@ impl<'a> GroupSearch<'a> {
         revisions
     }
 
-    /// Does an unknown operation at a revision; `None` if it would change nothing, or somebody would have seen it.
+    /// Applies an indeterminate write at `write_revision`. Returns `None` if it would change
+    /// nothing or contradict an earlier observation.
     fn apply_indeterminate(
         &self,
         state: &State,
@@ -485,7 +503,8 @@ impl<'a> GroupSearch<'a> {
         let mut holds = true;
         for (key, condition) in &it.request.compares {
             let key = &mut next.keys[self.local_index_of[*key as usize] as usize];
-            // Of what was overwritten since nothing is known any more: it may have held.
+            // If the key was overwritten after this revision, its earlier state is unknown, so
+            // assume that the comparison held.
             if write_revision > key.changed {
                 holds &= key.holds(*condition);
                 key.comparisons
@@ -522,7 +541,7 @@ impl<'a> GroupSearch<'a> {
         changes.then_some(next)
     }
 
-    /// Whether an answer is what this state gives.
+    /// Checks that executing the operation on `state` gives its recorded response.
     fn check_response(&self, state: &State, completed: &Completed) -> Result<(), Mismatch> {
         let holds = |(key, condition): &(u32, Condition)| {
             state.keys[self.local_index(*key)].holds(*condition)
@@ -547,7 +566,7 @@ impl<'a> GroupSearch<'a> {
                 (Action::Put { key, value }, _) => {
                     own_writes.insert(*key, *value);
                 }
-                (Action::Delete(keys), Found::Deleted(count)) => {
+                (Action::Delete(keys), ActionResult::Deleted(count)) => {
                     let exists = |key: &u32| match own_writes.get(key) {
                         Some(value) => *value != ABSENT,
                         None => state.keys[self.local_index(*key)].value != ABSENT,
@@ -561,10 +580,10 @@ impl<'a> GroupSearch<'a> {
                     }
                     own_writes.extend(deleted.into_iter().map(|key| (key, ABSENT)));
                 }
-                (Action::Get(keys), Found::Got(found)) => {
+                (Action::Get(keys), ActionResult::Got(found)) => {
                     self.check_read(state, completed.revision, &own_writes, keys, found)?;
                 }
-                _ => unreachable!("results fit their steps"),
+                _ => unreachable!("compilation matched each result to its step"),
             }
         }
         Ok(())
@@ -602,11 +621,11 @@ impl<'a> GroupSearch<'a> {
         Ok(())
     }
 
-    /// An answer that fits is done, and what it says is remembered.
+    /// Applies a completed operation whose response matches `state`, and records what it observed.
     fn apply_completed(&self, state: &mut State, completed: &Completed) {
         let revision = completed.revision;
         let is_single = completed.request.compares.len() == 1;
-        // A write's conditions are about what was there before it.
+        // A write evaluates its comparisons at the revision before its own.
         let compared_at = revision - i64::from(completed.writes);
         for (key, condition) in &completed.request.compares {
             let key = &mut state.keys[self.local_index(*key)];

@@ -1,35 +1,39 @@
-//! One state of a group of keys that is possible so far, with its hash.
+//! A candidate state of one key group in the linearizability search, with an incremental Zobrist
+//! hash for deduplication.
 
 use std::collections::BTreeSet;
 
 use super::compile::Condition;
 
-/// Stands for no value: the key is absent.
+/// The value ID of a key that does not exist.
 pub(super) const ABSENT: u32 = u32::MAX;
 
-/// A key in a state.
+/// The state of one key, and the observations that constrain its past.
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
-    /// [`ABSENT`] if it is not there.
+    /// The value ID, or [`ABSENT`] if the key does not exist.
     pub(super) value: u32,
-    /// 0 if it is not there.
+    /// The mod revision, or 0 if the key does not exist.
     pub(super) mod_revision: i64,
-    /// When it was put or deleted last.
+    /// The revision of the key's last put or delete.
     pub(super) changed: i64,
-    /// When somebody last saw exactly what it was; nothing can be supposed before.
+    /// The last revision at which a response revealed the key's exact state. No write can be
+    /// assumed at or before it.
     pub(super) observed: i64,
-    /// What somebody saw of it since: at this revision, this held or did not.
+    /// The comparisons evaluated on the key since it was last observed or written: (revision,
+    /// condition, whether it held).
     pub(super) comparisons: Vec<(i64, Condition, bool)>,
 }
 
-/// One of the states that are possible.
+/// A state of the key group that explains all responses so far.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) keys: Vec<KeyState>,
-    /// The unknown operations that were supposed, as a set of bits, and the revisions that they have.
+    /// A bit set of the indeterminate writes that are assumed to have taken effect.
+    /// `assumed_revisions` holds their revisions.
     pub(super) used: Vec<u64>,
     pub(super) assumed_revisions: BTreeSet<i64>,
-    /// Of what can be compared: Zobrist's, so that each change costs two words.
+    /// A Zobrist hash of the keys and assumed writes, so that changing a key costs only two XORs.
     pub(super) hash: u128,
 }
 
@@ -60,7 +64,7 @@ impl State {
         self.hash ^= mix(u64::MAX, u64::from(write_id), revision as u64);
     }
 
-    /// An answered write.
+    /// Applies a completed write to the key at `index`.
     pub(super) fn set(&mut self, index: usize, value: u32, revision: i64) {
         let key = &mut self.keys[index];
         self.hash ^= key.zobrist_hash(index);
@@ -71,7 +75,8 @@ impl State {
         self.hash ^= key.zobrist_hash(index);
     }
 
-    /// A supposed write; `false` if it contradicts what was seen since.
+    /// Applies an assumed write to the key at `index`. Returns `false` if it contradicts a
+    /// comparison at or after `revision`.
     pub(super) fn set_assumed(&mut self, index: usize, value: u32, revision: i64) -> bool {
         let key = &mut self.keys[index];
         self.hash ^= key.zobrist_hash(index);
@@ -107,7 +112,7 @@ impl KeyState {
     }
 }
 
-/// A word for a fact, as good as drawn.
+/// Mixes three integers into a 128-bit hash.
 fn mix(one: u64, two: u64, three: u64) -> u128 {
     let mut hash = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835_u128;
     for part in [one, two, three] {

@@ -1,3 +1,5 @@
+//! Tests for the black-box linearizability checker and its file formats.
+
 use super::*;
 
 fn read(key: &str, value: &str, mod_revision: i64) -> Vec<StepResult> {
@@ -49,7 +51,7 @@ fn get(began_ns: u64, key: &str, found: Vec<StepResult>, revision: i64) -> Opera
 
 fn check(operations: &[Operation]) -> Result<CheckStats, HistoryError> {
     let history = History(operations.to_vec());
-    // What is written can be read.
+    // Every test history must also round-trip through the JSON Lines format.
     let text: String = operations
         .iter()
         .map(|operation| write_line(operation) + "\n\n")
@@ -93,7 +95,7 @@ fn assumes_put_when_swap_started_too_late() {
     let stats = check(&[
         Operation::put(0, 10, "k", "lost"),
         put(20, "other", "a", 3),
-        // It would be done, but no revision is left for it.
+        // This swap's comparison would hold, but no free revision is left for it.
         swap(30, "k", 0, "late"),
         Operation::delete(0, 40, "k").with_response(45, 4, vec![StepResult::Deleted(1)]),
     ]);
@@ -108,7 +110,7 @@ fn detects_stale_read() {
         get(20, "k", read("k", "a", 2), 2),
     ];
     assert_eq!(violation(&stale).0, 2);
-    // And so is one that lies about its revision.
+    // The read is also stale if its header claims the current revision.
     let lying = [
         put(0, "k", "a", 2),
         put(10, "k", "b", 3),
@@ -167,7 +169,7 @@ fn detects_real_time_order_violation() {
     assert_eq!(violation(&reordered).0, 1);
     let one_revision = [put(0, "k", "a", 2), put(1, "j", "b", 2)];
     violation(&one_revision);
-    // A write that began after a read of revision 3 had ended cannot have been at 2 or 3.
+    // A write that started after a read had returned revision 3 cannot have revision 2 or 3.
     let early = [
         put(0, "j", "x", 4),
         get(0, "j", empty_read(), 3),
@@ -194,7 +196,8 @@ fn detects_wrong_compare_and_swap_outcome() {
 
 #[test]
 fn indeterminate_write_may_depend_on_another() {
-    // The swap needs the put, which nobody has read: both must be supposed at once.
+    // The swap depends on a put that was never read, so the search must assume both writes
+    // together.
     let chain = [
         put(0, "k", "a", 2),
         Operation::put(0, 10, "k", "b"),
@@ -202,7 +205,7 @@ fn indeterminate_write_may_depend_on_another() {
         get(20, "k", read("k", "c", 4), 4),
     ];
     assert_eq!(check(&chain).unwrap().unknown_seen, 2);
-    // And there must be room for it.
+    // The put also needs a free revision, but here another write has revision 3.
     let no_free_revision = [
         put(0, "k", "a", 2),
         put(0, "j", "x", 3),
@@ -230,7 +233,8 @@ fn failed_comparison_reveals_indeterminate_write() {
     check(&history).unwrap();
     history[4] = get(30, "k", read("k", "a", 2), 3);
     assert_eq!(violation(&history).0, 4);
-    // A later read may tell that it happened after a refusal that had another reason.
+    // A later read can reveal a write that preceded a comparison that failed for an unrelated
+    // reason.
     let later = [
         put(0, "k", "a", 2),
         Operation::put(0, 1, "k", "b"),
@@ -389,7 +393,8 @@ fn parse_errors_report_line_and_reason() {
     }
 }
 
-/// Two puts of which one is unanswered, a swap of what was read, a deletion, and reads in between.
+/// A sample history: two puts (one without a response), reads, a successful and a failed
+/// compare-and-swap, and a delete.
 const SAMPLE_HISTORY: &str = r#"{"client":1,"began_ns":10,"ended_ns":20,"put":{"key":"a","value":"1"},"revision":2}
 {"client":2,"began_ns":12,"put":{"key":"a","value":"\"2"}}
 {"client":1,"began_ns":30,"ended_ns":40,"get":{"key":"a"},"revision":3,"kvs":[{"key":"a","value":"\"2","mod_revision":3}]}

@@ -1,4 +1,5 @@
-//! Alarms: which members have raised which, and what is refused while one is.
+//! Alarms in the reference model: tracks the active alarms and rejects the requests that they
+//! block.
 
 use quorate_core::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
@@ -8,14 +9,14 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::{Model, header};
 
 impl Model {
-    /// The alarms that are raised, as members list them.
+    /// Returns the active alarms in the order in which members list them.
     pub fn alarms(&self) -> Vec<pb::AlarmMember> {
         let raised = self.alarms.iter();
         let raised = raised.map(|&(member_id, alarm)| pb::AlarmMember { member_id, alarm });
         raised.collect()
     }
 
-    /// Whether anybody has raised an alarm of this type.
+    /// Returns whether an alarm of this type is active for any member.
     pub fn has_alarm(&self, alarm: pb::AlarmType) -> bool {
         let mut raised = self.alarms.iter();
         raised.any(|(_, other)| *other == alarm as i32)
@@ -47,7 +48,8 @@ impl Model {
         }
     }
 
-    /// A corrupt cluster changes nothing any more; one without space takes nothing that needs some.
+    /// Rejects all key-value and lease writes during a CORRUPT alarm, and requests that need space
+    /// during a NOSPACE alarm.
     pub(super) fn check_alarms(
         &self,
         request: &pb::InternalRaftRequest,
@@ -71,7 +73,7 @@ impl Model {
     }
 }
 
-/// Whether a request needs space: it may put a key, or grants a lease.
+/// Returns whether a request may put a key or grants a lease.
 fn needs_space(request: &pb::InternalRaftRequest) -> bool {
     request.put.is_some()
         || request.lease_grant.is_some()

@@ -1,8 +1,10 @@
-//! The plain model: what the store and the leases must be after each entry of the log.
+//! Reference model of etcd's store, leases, alarms and auth, which gives the expected state after
+//! each log entry.
 //!
-//! It is written from etcd's documented behaviour, as simply as possible and with nothing of the core's store: every
-//! version of every key is kept for ever, and a read looks through them. The oracles ask it for the result of each
-//! entry, for any range at any revision, and for the events of a watch.
+//! The model follows etcd's documented behavior as simply as possible, and shares no code with the
+//! core's store. It keeps every version of every key forever, and reads scan them. The checkers use
+//! it as an oracle for the result of each entry, for any range at any revision, and for watch
+//! events.
 
 mod alarm;
 mod auth;
@@ -23,17 +25,17 @@ use quorate_proto::{decode, etcdserverpb as pb};
 
 pub use auth::{Auth, AuthCaller, unreadable_password};
 
-/// What an entry did.
+/// The result of applying a request.
 pub type Applied = Result<Response, RequestError>;
 
-/// One change of one key. A deletion's `kv` holds the key and the revision only.
+/// A put or deletion of one key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// The key after the change.
+    /// The key-value pair after the change. For a deletion, only the key and mod revision are set.
     pub kv: KeyValue,
-    /// Whether it was deleted.
+    /// Whether the change is a deletion.
     pub deleted: bool,
-    /// The key before, if it existed.
+    /// The key-value pair before the change, if the key existed.
     pub before: Option<KeyValue>,
 }
 
@@ -45,28 +47,29 @@ impl std::fmt::Display for Change {
     }
 }
 
-/// The state that the log builds.
+/// The reference state machine, built by applying the committed log.
 #[derive(Clone, Debug)]
 pub struct Model {
     revision: i64,
     compacted: i64,
-    /// Granted TTLs are at least this many seconds.
+    /// The minimum lease TTL in seconds. Shorter requested TTLs are raised to it.
     ttl_min: i64,
     /// All versions of all keys, oldest first.
     keys: BTreeMap<Bytes, Vec<Change>>,
-    /// Every change in order; `changes_of[revision]` is where a revision's changes begin.
+    /// All changes in revision order. `revision_offsets[revision]` is the index of a revision's
+    /// first change.
     changes: Vec<Change>,
     revision_offsets: Vec<usize>,
-    /// Leases with their keys.
+    /// The keys attached to each live lease.
     leases: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// The rules after each entry that changed them.
+    /// The auth state after each entry that changed it, keyed by log index.
     auth: BTreeMap<u64, Auth>,
-    /// The alarms that are raised: (member, type).
+    /// The active alarms, as (member ID, alarm type).
     alarms: BTreeSet<(u64, i32)>,
 }
 
 impl Model {
-    /// An empty store at revision 1.
+    /// Creates an empty store at revision 1, with a minimum lease TTL of `ttl_min` seconds.
     pub fn new(ttl_min: i64) -> Self {
         Self {
             revision: 1,
@@ -81,35 +84,37 @@ impl Model {
         }
     }
 
-    /// The current revision.
+    /// Returns the current revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The compact revision; -1 when never compacted.
+    /// Returns the compact revision, or -1 if the store was never compacted.
     pub fn compacted(&self) -> i64 {
         self.compacted
     }
 
-    /// The leases that exist.
+    /// Returns the IDs of all live leases.
     pub fn leases(&self) -> impl Iterator<Item = i64> {
         self.leases.keys().copied()
     }
 
-    /// Everything that changed from a revision on, in order.
+    /// Returns all changes at or after `revision`, in order.
     pub fn changes_from(&self, revision: i64) -> &[Change] {
-        let revision = usize::try_from(revision.max(0)).expect("not negative");
+        let revision =
+            usize::try_from(revision.max(0)).expect("the revision is clamped to be nonnegative");
         let start = self.revision_offsets.get(revision).copied();
         &self.changes[start.unwrap_or(self.changes.len())..]
     }
 
-    /// Applies an entry: the id of its request and its result. `None` for an entry that is no request.
+    /// Applies an entry, and returns its request ID and result. Returns `None` for conf changes and
+    /// empty entries.
     pub fn apply(&mut self, entry: &Entry) -> Option<(u64, Applied)> {
         if entry.kind() != Ok(EntryType::EntryNormal) || entry.payload().is_empty() {
             return None;
         }
-        let request =
-            decode::<pb::InternalRaftRequest>(entry.payload()).expect("entries are requests");
+        let request = decode::<pb::InternalRaftRequest>(entry.payload())
+            .expect("a nonempty normal entry holds a request");
         let id = request
             .header
             .as_ref()
@@ -117,13 +122,14 @@ impl Model {
         Some((id, self.apply_request(entry.index, &request)))
     }
 
-    /// The rules after an entry.
+    /// Returns the auth state after the entry at `index`.
     pub fn auth_at(&self, index: u64) -> &Auth {
         let found = self.auth.range(..=index).next_back();
-        found.expect("the first rules").1
+        found.expect("index 0 holds the initial auth state").1
     }
 
-    /// Whether a user may see or renew a lease, or see all, after the last entry.
+    /// Checks that a user currently has access to the keys of `lease`, or of all leases if it is
+    /// `None`. `writes` selects write access instead of read access.
     pub fn permits_lease(
         &self,
         identity: AuthCaller<'_>,
@@ -158,7 +164,7 @@ impl Model {
     }
 
     fn apply_request(&mut self, index: u64, request: &pb::InternalRaftRequest) -> Applied {
-        // What only an administrator may ask for is refused by no alarm.
+        // Alarms are checked before permissions. They never block administrative requests.
         self.check_alarms(request)?;
         self.auth().check(request, &self.leases)?;
         if let Some(applied) = self.apply_auth(index, request) {
@@ -228,7 +234,7 @@ impl Model {
     }
 }
 
-/// A header of which only the revision is known.
+/// Returns a response header with only the revision set.
 pub(crate) fn header(revision: i64) -> pb::ResponseHeader {
     pb::ResponseHeader {
         revision,
@@ -236,8 +242,8 @@ pub(crate) fn header(revision: i64) -> pb::ResponseHeader {
     }
 }
 
-/// Whether `key` lies in the range that `first` and `end` name, in etcd's way: no end is the key alone, an end of one
-/// zero byte is everything from the key on.
+/// Returns whether `key` is in the etcd range from `first` to `end`. An empty `end` selects only
+/// `first`, and a single zero byte selects every key from `first` onward.
 pub fn in_range(first: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         [] => key == first,

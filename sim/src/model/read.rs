@@ -1,4 +1,4 @@
-//! Reading the model: ranges at any revision, and the conditions of transactions.
+//! Read path of the reference model: range queries at any revision, and transaction comparisons.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::{Change, Model, header, in_range};
 
 impl Model {
-    /// The key as it was at `revision`.
+    /// Returns the key-value pair of `key` at `revision`, if the key existed then.
     pub fn get(&self, key: &[u8], revision: i64) -> Option<&KeyValue> {
         let versions = self.keys.get(key)?;
         let newest = versions
@@ -25,16 +25,18 @@ impl Model {
         (!newest.deleted).then_some(&newest.kv)
     }
 
-    /// Whether there was no key at `revision`.
+    /// Returns whether the store had no keys at `revision`.
     pub fn is_empty_at(&self, revision: i64) -> bool {
         self.keys
             .keys()
             .all(|key| self.get(key, revision).is_none())
     }
 
-    /// Every change that a store at `revision` still holds once it has removed what a compaction to `compacted` leaves
-    /// behind, with its main and its sub revision. Of each key the newest change up to there stays, if the key is there
-    /// then; a deletion stays only where it is the compact revision itself.
+    /// Returns the changes that a store at `revision` retains after a finished compaction to
+    /// `compacted`, as (main revision, sub revision, change).
+    ///
+    /// At or below `compacted`, only the newest change of each key is retained. If that change is a
+    /// deletion, it is retained only if it is exactly at the compact revision.
     pub fn kept(&self, revision: i64, compacted: i64) -> impl Iterator<Item = (i64, i64, &Change)> {
         let is_below = move |change: &&Change| change.kv.mod_revision <= compacted;
         let newest = self.keys.iter().filter_map(move |(key, versions)| {
@@ -59,8 +61,9 @@ impl Model {
         })
     }
 
-    /// Answers a range on behalf of a store whose current revision is `current` and whose compact revision is
-    /// `compacted`. As in etcd, the count is that of the whole range, before bounds on revisions and limit.
+    /// Returns the expected response to a range request from a store at revision `current` with
+    /// compact revision `compacted`. As in etcd, `count` covers the whole range, ignoring the
+    /// revision filters and the limit.
     pub fn range(
         &self,
         request: &pb::RangeRequest,
@@ -93,7 +96,8 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                // etcd 3.7 answers from its index, which knows no leases either, unless it sorts by values.
+                // etcd 3.7 serves keys-only ranges from its index, which has no lease IDs, unless
+                // it sorts by value.
                 if request.sort_target() != SortTarget::Value {
                     kv.lease = 0;
                 }
@@ -107,7 +111,8 @@ impl Model {
         })
     }
 
-    /// Answers a transaction that holds nothing but ranges, on behalf of the same store.
+    /// Returns the expected response to a transaction that contains only ranges, from a store at
+    /// revision `current` with compact revision `compacted`.
     pub fn read_txn(
         &self,
         request: &pb::TxnRequest,
@@ -139,13 +144,13 @@ impl Model {
         })
     }
 
-    /// All keys as they were at `revision`.
+    /// Returns all key-value pairs that existed at `revision`.
     pub fn keys_at(&self, revision: i64) -> impl Iterator<Item = &KeyValue> {
         let keys = self.keys.keys();
         keys.filter_map(move |key| self.get(key, revision))
     }
 
-    /// The keys of a range as they were at `revision`.
+    /// Returns the key-value pairs in a range at `revision`.
     fn range_at(&self, first: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
         let from = self.keys.range(first.clone()..);
         let keys = from
@@ -155,13 +160,14 @@ impl Model {
             .collect()
     }
 
-    /// Whether a condition holds now.
+    /// Evaluates a transaction comparison at the current revision.
     pub(super) fn holds(&self, compare: &pb::Compare) -> bool {
         self.holds_at(compare, self.revision)
     }
 
-    /// Whether a condition held at `revision`. One on a range holds if it holds for each key, and one on nothing is about
-    /// a key that does not exist; no value equals or differs from that one's.
+    /// Evaluates a transaction comparison at `revision`. A comparison on a range must hold for
+    /// every key in it. If no key exists, a value comparison always fails, and other comparisons
+    /// use zero.
     fn holds_at(&self, compare: &pb::Compare, revision: i64) -> bool {
         let kvs = self.range_at(&compare.key, &compare.range_end, revision);
         if kvs.is_empty() {
@@ -172,7 +178,8 @@ impl Model {
     }
 }
 
-/// Whether a key is within the bounds on revisions; 0 is no bound.
+/// Returns whether `kv` passes the request's mod and create revision filters. A bound of 0 is
+/// ignored.
 fn is_within_revision_bounds(request: &pb::RangeRequest, kv: &KeyValue) -> bool {
     let within = |number, min, max| (min == 0 || number >= min) && (max == 0 || number <= max);
     let (min, max) = (request.min_mod_revision, request.max_mod_revision);
@@ -181,7 +188,7 @@ fn is_within_revision_bounds(request: &pb::RangeRequest, kv: &KeyValue) -> bool 
     is_modified_within && within(kv.create_revision, min, max)
 }
 
-/// Puts keys, which are in byte order, into the order that is asked for.
+/// Sorts `kvs`, which must be in key order, by the request's sort target and order.
 fn sort(request: &pb::RangeRequest, kvs: &mut [KeyValue]) {
     let order = |one: &KeyValue, other: &KeyValue| match request.sort_target() {
         SortTarget::Key => one.key.cmp(&other.key),
@@ -191,7 +198,7 @@ fn sort(request: &pb::RangeRequest, kvs: &mut [KeyValue]) {
         SortTarget::Value => one.value.cmp(&other.value),
     };
     match request.sort_order() {
-        // With a target, no order means upwards.
+        // A sort target without a sort order means ascending.
         SortOrder::None | SortOrder::Ascend => kvs.sort_by(order),
         SortOrder::Descend => kvs.sort_by(|one, other| order(other, one)),
     }
@@ -201,7 +208,7 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
     let ordering = match compare
         .target_union
         .as_ref()
-        .expect("conditions have an operand")
+        .expect("a comparison has an operand")
     {
         TargetUnion::Version(version) => kv.version.cmp(version),
         TargetUnion::CreateRevision(revision) => kv.create_revision.cmp(revision),

@@ -1,4 +1,5 @@
-//! The model against what etcd documents of revisions, transactions, compaction and leases.
+//! Tests the reference model against etcd's documented behavior for revisions, transactions,
+//! compaction and leases.
 
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -104,7 +105,7 @@ fn transaction_creates_one_revision_and_reads_its_own_writes() {
         failure: Vec::new(),
     };
     let Ok(Response::Txn(response)) = apply(&mut model, |request| request.txn = Some(txn)) else {
-        panic!("a transaction is answered as one");
+        panic!("a transaction returns a transaction response");
     };
     assert!(response.succeeded);
     assert_eq!(response.header.unwrap().revision, 5);

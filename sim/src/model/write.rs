@@ -1,4 +1,5 @@
-//! Writing the model: one transaction is one revision, if it changes anything.
+//! Write path of the reference model. A transaction that changes anything creates exactly one
+//! revision.
 
 use bytes::Bytes;
 use quorate_core::error::RequestError;
@@ -9,7 +10,8 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::{Change, Model, header};
 
-/// The operations that a transaction's conditions chose, all of them decided before the first is done.
+/// The operations that a transaction will execute. All comparisons, including nested ones, are
+/// evaluated before the first operation runs.
 pub(super) struct TxnPlan<'a> {
     succeeded: bool,
     operations: Vec<Operation<'a>>,
@@ -20,7 +22,7 @@ enum Operation<'a> {
     Nested(TxnPlan<'a>),
 }
 
-/// Changes that become one revision.
+/// A write transaction in progress. All of its changes share one revision.
 pub(super) struct WriteTxn<'a> {
     model: &'a mut Model,
     base_revision: i64,
@@ -28,7 +30,7 @@ pub(super) struct WriteTxn<'a> {
 }
 
 impl Model {
-    /// Does some changes as one revision.
+    /// Runs `change` as one write transaction, and advances the revision if it changed anything.
     pub(super) fn write<T>(&mut self, change: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
         let base_revision = self.revision;
         let mut write = WriteTxn {
@@ -74,7 +76,8 @@ impl Model {
         }
     }
 
-    /// What is refused is refused before anything is done.
+    /// Validates every operation before any of them runs, so that a rejected transaction has no
+    /// effect.
     pub(super) fn check_plan(&self, plan: &TxnPlan<'_>) -> Result<(), RequestError> {
         for operation in &plan.operations {
             match operation {
@@ -91,7 +94,7 @@ impl Model {
 }
 
 impl WriteTxn<'_> {
-    /// The revision as it is in the middle of the transaction.
+    /// Returns the revision that reads inside the transaction see, which includes its own changes.
     fn revision(&self) -> i64 {
         self.base_revision + i64::from(self.changed)
     }
@@ -183,14 +186,17 @@ impl WriteTxn<'_> {
                 Operation::Plain(Request::RequestRange(range)) => {
                     Response::ResponseRange(self.range(range))
                 }
-                Operation::Plain(Request::RequestTxn(_)) => unreachable!("nested ones are paths"),
+                Operation::Plain(Request::RequestTxn(_)) => {
+                    unreachable!("nested transactions are planned as Operation::Nested")
+                }
             };
             responses.push(pb::ResponseOp {
                 response: Some(response),
             });
         }
         pb::TxnResponse {
-            // That of a nested one stays empty in etcd, too.
+            // As in etcd, a nested transaction has an empty header. The caller sets the outermost
+            // one.
             header: Some(header(0)),
             succeeded: plan.succeeded,
             responses,
@@ -201,10 +207,10 @@ impl WriteTxn<'_> {
         let response = self
             .model
             .range(request, self.revision(), self.model.compacted);
-        response.expect("checked before the first write")
+        response.expect("the range was validated before the first write")
     }
 
-    /// The first change makes the revision.
+    /// Returns the transaction's new revision, starting it on the first change.
     fn begin_revision(&mut self) -> i64 {
         if !self.changed {
             self.changed = true;

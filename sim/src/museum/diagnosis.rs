@@ -1,5 +1,5 @@
-//! Whether what is said about a failure is true: each bug is known, with the faults that it needs and the moment at which
-//! it changed what happened.
+//! Measures the accuracy of cause analysis against an injected bug, whose required faults and
+//! trigger event are known.
 
 use std::time::{Duration, Instant};
 
@@ -10,31 +10,31 @@ use super::{BugTarget, Detection, written};
 use crate::cause::{Cause, needs};
 use crate::shrink::{Failing, Shrinker, run_case};
 
-/// What was found out about a run that fails because of a bug, and what is true.
+/// The cause analysis of a failure from an injected bug, together with the ground truth.
 #[derive(Debug)]
 pub struct Diagnosis {
-    /// Its faults and events before it was made small.
+    /// The number of faults and the number of events before shrinking.
     pub before: (usize, u64),
-    /// The smallest run that fails so.
+    /// The minimized run.
     pub small: Failing,
-    /// What is said about it.
+    /// The cause that the analysis reports for the minimized run.
     pub cause: Cause,
-    /// The event at which the bug did what the failure comes from.
+    /// The event at which the bug actually triggered and caused the failure.
     pub struck: Option<u64>,
-    /// Events of the case that was written for the bug, if one was.
+    /// The event count of the reference scenario for this bug, if it has one.
     pub written: Option<u64>,
-    /// How long it took to make it small, to find the needed faults, and to find all the rest.
+    /// The durations of shrinking, of finding the required faults, and of the rest of the analysis.
     pub took: [Duration; 3],
 }
 
 impl BugTarget {
-    /// Makes a run small, with so many events at most, and finds out why it fails, with the bug planted on this thread. `None`
-    /// if it does not fail again.
+    /// Shrinks a failing run within a budget of `events_max` events and analyzes its cause, with
+    /// the bug injected on this thread. Returns `None` if the failure does not recur.
     pub fn diagnose(&self, detection: &Detection, events_max: u64) -> Option<Diagnosis> {
         self.with_bug(|| self.diagnose_injected(detection, events_max))
     }
 
-    /// Does something with the bug planted on this thread.
+    /// Calls `run` with the bug injected on the current thread.
     pub fn with_bug<T>(&self, run: impl FnOnce() -> T) -> T {
         inject(Some(self.exhibit.bug));
         let result = run();
@@ -72,8 +72,8 @@ impl BugTarget {
     }
 }
 
-/// The event at which the present bug did what this run fails from: it fails if the bug stops after that, and not if it
-/// stops before.
+/// Returns the event at which the active bug caused the failure. A binary search finds the fewest
+/// times that the bug must trigger for the run to fail; the last of those triggers is the cause.
 fn trigger_event(failing: &Failing) -> Option<u64> {
     let fails = |triggers_max: usize| {
         let (trial, triggers) =
@@ -84,7 +84,7 @@ fn trigger_event(failing: &Failing) -> Option<u64> {
         (failure.is_some(), triggers)
     };
     let (_, all) = fails(usize::MAX);
-    // Whatever it does later is too late.
+    // Invariant: the run passes with a limit of `passing` triggers, and fails with `failing_limit`.
     let (mut passing, mut failing_limit) = (0, all.len());
     while passing + 1 < failing_limit {
         let middle = passing + (failing_limit - passing) / 2;
@@ -98,23 +98,23 @@ fn trigger_event(failing: &Failing) -> Option<u64> {
 }
 
 impl Diagnosis {
-    /// How many times fewer events there are.
+    /// Returns the factor by which shrinking reduced the number of events.
     pub fn ratio(&self) -> f64 {
         self.before.1 as f64 / self.small.events.max(1) as f64
     }
 
-    /// Whether these are the faults that the bug needs.
+    /// Returns whether the analysis reported exactly the faults that the bug is known to require.
     pub fn has_expected_faults(&self, bug_info: &BugInfo) -> bool {
         let (property, occasion) = (&self.small.failure.checker, self.cause.origin.occasion);
         match_requirements(&self.cause.needed(), bug_info.bug, property, occasion)
     }
 
-    /// The event at which the run is said to have gone wrong.
+    /// Returns the event that the analysis reports as the origin of the failure.
     pub fn reported_event(&self) -> u64 {
         self.cause.origin.event
     }
 
-    /// How many events lie between that and what the bug did.
+    /// Returns the number of events between the reported origin and the bug's actual trigger.
     pub fn distance(&self) -> Option<u64> {
         Some(self.reported_event().abs_diff(self.struck?))
     }

@@ -1,21 +1,23 @@
-//! Whether failures are put into groups as their bugs are: each bug's own, and one for each.
+//! Measures the accuracy of failure grouping. Ideally, each injected bug yields exactly one group,
+//! which contains no other bug's failures.
 
 use quorate_core::museum::BugInfo;
 
 use super::{BugTarget, parallel_for_each};
 use crate::cause::{Group, Origin, group};
 
-/// Failures of several bugs in the groups that they were put into.
+/// Failures of several injected bugs, grouped by their diagnosed cause.
 #[derive(Debug)]
 pub struct Grouping {
-    /// The groups; a failure's number is its place in `bugs`.
+    /// The groups. Each failure in a group is an index into `bugs`.
     pub groups: Vec<Group>,
-    /// The bug of each failure.
+    /// The injected bug that caused each failure.
     pub bugs: Vec<&'static BugInfo>,
 }
 
 impl Grouping {
-    /// Looks for so many failures of each bug, and groups all of them together. `tell` hears how many there are so far.
+    /// Collects up to `failures` failures of each bug and groups them all together. Calls
+    /// `on_progress` with the number collected so far.
     pub fn find(
         targets: &[BugTarget],
         failures: u64,
@@ -41,7 +43,7 @@ impl Grouping {
         Self { groups, bugs }
     }
 
-    /// The bugs of a group with their failures in it, the most frequent first.
+    /// Returns the ID and failure count of each bug in `group`, the most frequent first.
     pub fn bugs_of(&self, group: usize) -> Vec<(&'static str, usize)> {
         let mut counts: Vec<(&'static str, usize)> = Vec::new();
         for failure in &self.groups[group].failures {
@@ -55,7 +57,9 @@ impl Grouping {
         counts
     }
 
-    /// How many failures are in the right group: the one that has the most of their bug, and more of it than of any other.
+    /// Returns the number of correctly grouped failures. A failure is correct if its bug is the
+    /// most frequent one in its group, and no other group dominated by that bug has more of its
+    /// failures.
     pub fn correct_count(&self) -> usize {
         let mut assigned = Vec::new();
         let mut groups: Vec<_> = (0..self.groups.len())

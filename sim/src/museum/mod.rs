@@ -1,7 +1,9 @@
-//! The museum: known bugs of this field, planted one at a time, to measure how soon the simulator finds them.
+//! Bug injection (the "museum"): enables known bugs one at a time, to measure how quickly the
+//! simulator finds them.
 //!
-//! Each has a hunt: the runs in which it is looked for. A hunt begins at several seeds and goes on from there until a run
-//! fails, or for as long as it may. What fails must hold once the bug is taken out.
+//! Each bug is searched for either in random runs or in one scenario. Several searches start at
+//! different seeds, and each continues until a run fails or its seed limit is reached. The failing
+//! seed must pass once the bug is disabled.
 
 mod diagnosis;
 mod grouping;
@@ -18,13 +20,14 @@ pub use search::{
     BugTarget, Detection, SEARCH_SEED_STRIDE, Search, SearchResult, parallel_for_each,
 };
 
-/// The bug that a user names.
+/// Parses a bug ID such as `B07`, or a bug name.
 pub fn parse(name: &str) -> Result<Bug, String> {
     let found = museum::find(name).map(|bug_info| bug_info.bug);
     found.ok_or_else(|| "expected a bug ID from B01 to B40, or a bug name".to_owned())
 }
 
-/// What a command line needs to plant the present bug again, with a blank before it.
+/// Returns the command-line argument that injects the currently active bug, with a leading space.
+/// Empty if no bug is active.
 pub fn argument() -> String {
     let present = museum::active_bug();
     present.map_or_else(String::new, |bug_info| {

@@ -1,13 +1,14 @@
-//! Which faults each bug needs to do harm.
+//! The faults that each injected bug requires to cause a failure. This is the ground truth for
+//! testing cause analysis.
 
 use quorate_core::museum::Bug;
 
 use crate::world::StepKind;
 
-/// Kinds of faults that mostly do the same to a cluster, by their names in scenarios.
+/// Kinds of fault that have similar effects on a cluster, by their names in scenario files.
 type FaultKinds = &'static [&'static str];
 
-/// A process ends and another one begins.
+/// Faults that restart a member's process.
 const RESTART: FaultKinds = &[
     "crash",
     "power-loss",
@@ -17,7 +18,7 @@ const RESTART: FaultKinds = &[
     "failed-sync",
     "full-disk",
 ];
-/// A member that goes on misses what the others do.
+/// Faults that make a running member fall behind the others.
 const LAG: FaultKinds = &[
     "partition",
     "flap",
@@ -29,27 +30,29 @@ const LAG: FaultKinds = &[
     "slow-disk",
     "stalled-disk",
 ];
-/// The members change.
+/// Faults that change the cluster's membership.
 const MEMBERSHIP_CHANGE: FaultKinds = &["lost-disk", "replace-member"];
 
-/// The kinds that serve one need: those of all these lists.
+/// One required fault, which any kind in any of the lists satisfies.
 type Requirement = &'static [FaultKinds];
 
-/// What was not synced is lost: the power goes, or a sync fails.
+/// A fault that loses unsynced writes: a power loss or a failed fsync.
 const UNSYNCED_LOSS: Requirement = &[&["power-loss", "power-loss-all", "fuse", "failed-sync"]];
-/// A member stands still, and does not know it.
+/// A fault that pauses a member without the member noticing.
 const PAUSE: Requirement = &[&["pause", "suspend"]];
-/// A member misses what the others do, or they elect another leader.
+/// A fault that makes a member miss entries, or makes the others elect a new leader.
 const ABSENCE: Requirement = &[LAG, RESTART, MEMBERSHIP_CHANGE];
 
-/// What a bug needs to break a property; nothing if any run meets it.
+/// Returns the faults that `bug` requires to violate `property`. The list is empty if the bug needs
+/// no fault.
 fn requirements(bug: Bug, property: &str, occasion: StepKind) -> &'static [Requirement] {
     match bug {
-        // A start finds in the page cache what the disk has refused.
+        // After the failed fsync, a restart reads data from the page cache that never reached the
+        // disk.
         Bug::FailedSyncRepeated if property == "durable.recovered" => {
             &[&[&["failed-sync"]], UNSYNCED_LOSS]
         }
-        // The checker of images restores them itself.
+        // No restart is needed here, because the checker restores each checkpoint itself.
         Bug::RevisionFromRows if occasion == StepKind::Image => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile
@@ -77,7 +80,7 @@ fn requirements(bug: Bug, property: &str, occasion: StepKind) -> &'static [Requi
     }
 }
 
-/// Whether these kinds of faults are what a bug needs, each of them once.
+/// Returns whether the faults in `kinds` match the requirements of `bug` one to one.
 pub(super) fn match_requirements(
     kinds: &[&str],
     bug: Bug,

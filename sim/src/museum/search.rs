@@ -1,4 +1,4 @@
-//! Looking for one bug, or for many at a time.
+//! Searches for seeds that expose injected bugs, in parallel.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -10,10 +10,10 @@ use crate::options::{Case, Options};
 use crate::run::{SeedReport, run_at_most};
 use crate::scenario::{self, Scenario, ScenarioError};
 
-/// How far the seeds are apart with which the trails of a hunt begin.
+/// The distance between the first seeds of independent searches for the same bug.
 pub const SEARCH_SEED_STRIDE: u64 = 1_000_000;
 
-/// Bugs that random runs reach seldom, each with the scenario that leads there.
+/// The scenario to search for each bug that random runs rarely trigger.
 const SCENARIOS: &[(Bug, &str)] = &[
     (Bug::SingleVoterCommitsUnsynced, "single-member-power-loss"),
     (Bug::ReadContextUsedAgain, "reads-over-long-ways"),
@@ -42,54 +42,55 @@ const SCENARIOS: &[(Bug, &str)] = &[
     (Bug::PermissionsUnmerged, "auth-across-leaders"),
 ];
 
-/// A bug, and the runs in which it is looked for.
+/// A bug to inject, and the kind of run in which to search for it.
 #[derive(Debug)]
 pub struct BugTarget {
-    /// The bug.
+    /// The bug's catalog entry.
     pub exhibit: &'static BugInfo,
-    /// A scenario, or random runs.
+    /// The scenario to run, or `None` for random runs.
     pub scenario: Option<Scenario>,
 }
 
-/// How long is looked for each bug.
+/// The limits of a search for injected bugs.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
-    /// How often the hunt begins anew, at other seeds.
+    /// The number of independent searches per bug. Each starts at a different seed.
     pub trails: u64,
-    /// Seeds after which a trail is given up.
+    /// The maximum number of seeds in one search.
     pub seeds_max: u64,
-    /// Trails that are followed at the same time.
+    /// The number of searches that run in parallel.
     pub jobs: usize,
 }
 
-/// Where one trail has led.
+/// The result of one search for one bug.
 #[derive(Debug)]
 pub struct SearchResult {
-    /// The place of its hunt.
+    /// The index of the bug in the slice passed to [`Search::run`].
     pub hunt: usize,
-    /// What was caught; `None` if no run failed.
+    /// The first failing run, or `None` if no run failed.
     pub catch: Option<Detection>,
-    /// How long it took.
+    /// The wall-clock duration of the search.
     pub took: Duration,
 }
 
-/// A run that fails because of the bug.
+/// A run that failed while a bug was injected.
 #[derive(Clone, Debug)]
 pub struct Detection {
-    /// Its seed.
+    /// The seed of the failing run.
     pub seed: u64,
-    /// How many seeds were needed, itself included.
+    /// The number of seeds that the search tried, including the failing one.
     pub seeds: u64,
-    /// The property that does not hold.
+    /// The ID of the violated property.
     pub property: String,
-    /// Events until then.
+    /// The number of events up to the failure.
     pub events: u64,
-    /// Whether the seed holds without the bug, as it must.
+    /// Whether the seed passes without the bug. If it does not, the failure has another cause.
     pub holds_without: bool,
 }
 
 impl BugTarget {
-    /// The hunt for a bug. Scenarios lie in `scenarios/`, from where the simulator is run.
+    /// Creates the target for a bug. If the bug needs a scenario, loads it from `scenarios/` in the
+    /// working directory.
     pub fn new(bug_info: &'static BugInfo) -> Result<Self, ScenarioError> {
         let found = SCENARIOS.iter().find(|(bug, _)| *bug == bug_info.bug);
         let scenario = found.map(|(_, name)| scenario::find(name)).transpose()?;
@@ -99,12 +100,12 @@ impl BugTarget {
         })
     }
 
-    /// The name of what is run.
+    /// Returns the name of the scenario, or `random` for random runs.
     pub fn scenario_name(&self) -> &str {
         self.scenario.as_ref().map_or("random", |it| &it.name)
     }
 
-    /// The run of a seed.
+    /// Returns the test case for `seed`.
     pub fn case(&self, seed: u64) -> Case {
         match &self.scenario {
             Some(scenario) => scenario.case(seed),
@@ -116,7 +117,8 @@ impl BugTarget {
         run_at_most(self.case(seed), false, u64::MAX)
     }
 
-    /// The first run that fails from this seed on.
+    /// Runs up to `seeds_max` seeds with the bug injected, starting at `from`, and returns the
+    /// first failure.
     pub fn find_failure(&self, from: u64, seeds_max: u64) -> Option<Detection> {
         inject(Some(self.exhibit.bug));
         let reports = (from..from + seeds_max).map(|seed| self.run(seed));
@@ -134,7 +136,7 @@ impl BugTarget {
 }
 
 impl Search {
-    /// Follows all trails of all hunts. `take` hears of each as it ends.
+    /// Runs all searches for all `targets`, and calls `on_result` as each search finishes.
     pub fn run(&self, targets: &[BugTarget], mut on_result: impl FnMut(SearchResult)) {
         let run_search = |number: usize| {
             let (attempt, target) = (number / targets.len(), number % targets.len());
@@ -153,7 +155,8 @@ impl Search {
     }
 }
 
-/// Does something with each number below `end`, on several threads. `take` hears what came of each as soon as it is there.
+/// Calls `work` for each number in `0..end` on `jobs` threads. Passes each number and its result to
+/// `on_result`, in order of completion.
 pub fn parallel_for_each<T: Send>(
     jobs: usize,
     end: usize,
@@ -188,8 +191,8 @@ mod tests {
 
     #[test]
     fn injected_bug_is_found_and_its_seed_passes_without_it() {
-        let bug_info = quorate_core::museum::find("B09").expect("it is there");
-        let targets = [BugTarget::new(bug_info).expect("no scenario is needed")];
+        let bug_info = quorate_core::museum::find("B09").unwrap();
+        let targets = [BugTarget::new(bug_info).unwrap()];
         let search = Search {
             trails: 2,
             seeds_max: 50,

@@ -1,4 +1,5 @@
-//! Cases that were written from what a bug does, without a shrinker: what a small run of it looks like to a person.
+//! Reference scenarios, written directly for individual bugs without the shrinker. Their sizes are
+//! the baseline for judging minimized runs.
 
 use quorate_core::museum::BugInfo;
 
@@ -13,10 +14,11 @@ const CASES: &[(&str, &str)] = &[
     ("B34", include_str!("written/B34.toml")),
 ];
 
-/// How many events the written case of a bug has until it fails, if there is one. The bug must be planted.
+/// Returns the number of events after which the bug's reference scenario fails, or `None` if the
+/// bug has no such scenario or it passes. The caller must have injected the bug.
 pub(super) fn events(bug_info: &BugInfo) -> Option<u64> {
     let (file, text) = CASES.iter().find(|(id, _)| *id == bug_info.id)?;
-    let scenario = Scenario::parse(file, text).expect("a good scenario");
+    let scenario = Scenario::parse(file, text).expect("the reference scenario is valid");
     let report = run_scenario(&scenario, scenario.seed.unwrap_or(0), false);
     report.failure.map(|_| report.events)
 }
@@ -29,7 +31,7 @@ mod tests {
     #[test]
     fn reference_scenarios_fail_only_with_their_bug() {
         for (id, _) in CASES {
-            let bug_info = find(id).expect("a bug");
+            let bug_info = find(id).unwrap();
             assert_eq!(events(bug_info), None, "{id}");
             inject(Some(bug_info.bug));
             assert!(events(bug_info).is_some(), "{id}");

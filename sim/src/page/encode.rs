@@ -1,6 +1,7 @@
-//! A record as the page reads it: rows of numbers, and texts that are said once.
+//! Encodes a recorded run as compact JSON for the HTML report, using positional rows and interned
+//! strings.
 //!
-//! `web/src/data.ts` has the other side of this, with what each column means.
+//! `web/src/data.ts` decodes this format and documents each column.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +12,13 @@ use crate::cause::fault_label;
 use crate::record::summary::{KeyRange, truncate};
 use crate::record::{DeliveryStatus, EventIndex, EventKind, EventLocation, Record};
 
-/// Characters of a line of the trace.
+/// Maximum number of characters kept from each trace line.
 const LINE_MAX: usize = 300;
-/// Characters of all those lines; those before the end of the run come first.
+/// Maximum total size of the trace lines in a report. Lines nearest the end of the run have
+/// priority.
 const TRACE_BYTES_MAX: usize = 1_000_000;
 
-/// Faults that last until they end; others are over at once.
+/// Fault kinds that stay in effect until they are ended. All other kinds are instantaneous.
 const LASTING_FAULTS: &[&str] = &[
     "crash",
     "power-loss",
@@ -34,7 +36,7 @@ const LASTING_FAULTS: &[&str] = &[
     "clock-rate",
 ];
 
-/// Texts, each of them once.
+/// Interned strings, which the JSON rows refer to by index.
 #[derive(Default)]
 struct StringTable {
     indexes: BTreeMap<String, usize>,
@@ -53,7 +55,8 @@ impl StringTable {
     }
 }
 
-/// The lanes, from top to bottom.
+/// The rows (swimlanes) of the timeline, from top to bottom: members first, then clients and other
+/// actors.
 struct Lanes(Vec<EventLocation>);
 
 impl Lanes {
@@ -78,7 +81,8 @@ impl Lanes {
     }
 }
 
-/// What the page has of a run: these events, which are in order, and what is known around them.
+/// Encodes the `selected` events, which must be sorted, with their related messages, operations,
+/// entries and state.
 pub(super) fn encode_run(record: &Record, selected: &[EventIndex]) -> Value {
     let lanes = Lanes::new(record, selected);
     let mut texts = StringTable::default();
@@ -87,7 +91,7 @@ pub(super) fn encode_run(record: &Record, selected: &[EventIndex]) -> Value {
             let event = &record.events[event_index];
             let (kind, details) = kind(&event.what);
             let text = match event.what {
-                // What was seen stands on top of the page.
+                // The violation's details already appear at the top of the report.
                 EventKind::Breaks(..) => "violation detected".to_owned(),
                 _ => record.describe(event_index),
             };
@@ -126,7 +130,8 @@ pub(super) fn encode_run(record: &Record, selected: &[EventIndex]) -> Value {
     })
 }
 
-/// The letter of a kind, and what it is about: a message, an operation, or entries.
+/// Returns the one-letter code of an event kind, and its payload: a message index, an operation
+/// index, entry ranges or keys.
 fn kind(event_kind: &EventKind) -> (&'static str, Value) {
     match event_kind {
         EventKind::Sends(position) => ("s", json!(position)),
@@ -162,7 +167,8 @@ fn find(selected: &[EventIndex], event_index: EventIndex) -> Option<usize> {
     selected.binary_search(&event_index).ok()
 }
 
-/// By the place that events name them with.
+/// Encodes the messages that the selected events refer to, keyed by their index in
+/// `Record::messages`.
 fn messages(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> BTreeMap<usize, Value> {
     let used = selected
         .iter()
@@ -195,7 +201,8 @@ fn messages(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> BTreeMap
     used.into_iter().map(row).collect()
 }
 
-/// Likewise.
+/// Encodes the operations that the selected events refer to, keyed by their index in
+/// `Record::operations`.
 fn operations(
     record: &Record,
     selected: &[EventIndex],
@@ -240,7 +247,7 @@ fn operations(
     used.into_iter().map(&mut row).collect()
 }
 
-/// The entries that the events speak of.
+/// Encodes the Raft entries that the selected events write, send or receive.
 fn entries(record: &Record, selected: &[EventIndex], texts: &mut StringTable) -> Vec<Value> {
     let referenced = selected
         .iter()
@@ -264,7 +271,8 @@ fn entries(record: &Record, selected: &[EventIndex], texts: &mut StringTable) ->
     entries.into_iter().filter_map(row).collect()
 }
 
-/// What went on for a while: (lane, kind, from, until, words), in microseconds.
+/// Encodes the intervals of faults, downtime, pauses and leadership as (lane, kind, start, end,
+/// label), with times in microseconds.
 fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
     let end_us = record.events.last().map_or(0, |event| event.at_ns / 1000);
     let mut spans = Vec::new();
@@ -306,7 +314,7 @@ fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
 
 type StatusSpan = (&'static str, u64, u64, String);
 
-/// When a member was off or stood still, and when it led.
+/// Returns the intervals during which a member was down, paused or leader.
 fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpan> {
     let mut spans = Vec::new();
     let mut down_since = None;
@@ -369,7 +377,7 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
     spans
 }
 
-/// What members were after which event: (event, lane, numbers), where that has changed.
+/// Encodes each change of a member's state as (position in `selected`, lane, state).
 fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value> {
     let mut rows = Vec::new();
     let lane =
@@ -399,7 +407,7 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
                     it.compacted,
                 ])
             });
-            // Only the last one before an event that is shown can be seen.
+            // Of several changes between two selected events, only the last is visible.
             if last == Some(position) {
                 rows.pop();
             }
@@ -410,7 +418,8 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
     rows
 }
 
-/// What members held after which event: (event, lane, key, value, mod revision), where that has changed.
+/// Encodes each change of a key on a member as (position in `selected`, lane, key, value, mod
+/// revision). A deletion omits the last two columns.
 fn content(
     record: &Record,
     selected: &[EventIndex],
@@ -441,7 +450,7 @@ fn content(
     rows
 }
 
-/// The lines of the trace, by their number.
+/// Returns the trace lines of the selected events by event number, truncated to the size limits.
 fn lines(record: &Record, selected: &[EventIndex]) -> BTreeMap<u64, String> {
     let mut remaining = TRACE_BYTES_MAX;
     let mut lines = BTreeMap::new();

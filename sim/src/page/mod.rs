@@ -1,7 +1,7 @@
-//! A run on one page: a file that a browser opens without any network, to see why it failed.
+//! Renders a recorded run as a self-contained HTML report, which needs no network access.
 //!
-//! Everything that the page shows is in it as data; what draws it is written in `web` (TypeScript, compiled to `page.js`
-//! there). Texts of users are data like all others: the page makes text of them, never markup.
+//! The report embeds the run as JSON. The viewer is written in TypeScript in `web`, and compiled to
+//! `web/page.js`. It inserts user-controlled strings as text, never as markup.
 
 mod encode;
 mod select;
@@ -22,79 +22,81 @@ use crate::run::Failure;
 const BASE_STYLE: &str = include_str!("look.css");
 const STYLE: &str = include_str!("web/page.css");
 const SCRIPT: &str = include_str!("web/page.js");
-/// What a browser may do with the page: run what is in it, and load nothing.
+/// Content Security Policy that allows the report's inline script and styles, and blocks all
+/// external resources.
 const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
-/// What a page is about.
+/// The contents of an HTML report.
 #[derive(Clone, Debug)]
 pub struct HtmlReport<'a> {
-    /// Scenario and seed.
+    /// The report's title, usually the scenario and seed.
     pub title: &'a str,
-    /// The command that makes the run again.
+    /// The command that reproduces the run.
     pub command: &'a str,
-    /// The concrete schedule: what the seed makes of the scenario.
+    /// A description of the concrete schedule that the seed chose from the scenario.
     pub schedule: &'a str,
-    /// The run.
+    /// The recorded run.
     pub record: &'a Record,
-    /// Why it failed, if it did.
+    /// The failure, or `None` if the run passed.
     pub failure: Option<&'a Failure>,
-    /// What is known beyond the run itself.
+    /// Results of further analysis, such as shrinking.
     pub findings: Findings<'a>,
 }
 
-/// What further runs have shown.
+/// Analysis results obtained by rerunning a failure.
 #[derive(Clone, Debug, Default)]
 pub struct Findings<'a> {
-    /// Where the run went wrong, if that was before it failed.
+    /// The event that introduced the damage, if it precedes the detected failure.
     pub origin: Option<&'a Origin>,
-    /// Which faults the failure needs.
+    /// The run's faults, each with whether the failure depends on it.
     pub faults: Vec<Fault>,
-    /// The smallest scenario that fails in the same way, as a file has it.
+    /// The smallest scenario or test that fails in the same way, as source text.
     pub shrunk: Option<String>,
-    /// The nearest run that passes.
+    /// The most similar run that passes.
     pub other: Option<PassingRun<'a>>,
 }
 
-/// Whether the failure needs a fault.
+/// An injected fault and its role in a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// What the fault is, and which members it hits when.
+    /// A description of the fault, including its target members and its timing.
     pub name: String,
-    /// Whether the run fails without it, too.
+    /// Whether the failure depends on this fault.
     pub need: FaultRole,
 }
 
-/// What a fault has to do with a failure.
+/// Whether a failure depends on a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultRole {
-    /// Without it nothing fails.
+    /// The run passes without the fault.
     Needed,
-    /// It fails without it, too.
+    /// The run still fails without the fault.
     NotNeeded,
-    /// It is needed, and must not come earlier or later than another one.
+    /// The failure needs the fault, and also depends on its order relative to another fault.
     InThisOrder,
 }
 
-/// A run that is nearly the same, and does not fail.
+/// A passing run that is almost identical to the failing run, shown for comparison.
 #[derive(Clone, Debug)]
 pub struct PassingRun<'a> {
-    /// In which it differs: the change that was made.
+    /// A description of the change that makes the run pass.
     pub change: String,
-    /// It.
+    /// The record of the passing run.
     pub record: &'a Record,
-    /// The first event of either run that differs by more than the change itself, in this run and in that one.
+    /// Where the runs first diverge, apart from the change itself: (event index in the failing run,
+    /// event index in the passing run).
     pub differs: Option<(usize, usize)>,
-    /// The first state that differs, in words.
+    /// A description of the first state that differs between the two runs.
     pub first_difference: String,
 }
 
-/// The page as a file has it.
+/// Renders the report as an HTML document.
 pub fn html(report: &HtmlReport<'_>) -> String {
     render(report, default_headline(report).as_ref())
 }
 
-/// The headline of a failed run, from the findings in the page itself.
+/// Builds the headline of a failed run from the report's own findings.
 fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
     let mut headline = Headline::new(report.failure?, report.record, report.command);
     let Findings { origin, faults, .. } = &report.findings;
@@ -178,7 +180,7 @@ fn render(report: &HtmlReport<'_>, headline: Option<&Headline>) -> String {
         "run": run,
         "other": other,
     });
-    // Nothing in it can end the element that holds it.
+    // Escape `<`, so that the data cannot close its `<script>` element.
     let data = data.to_string().replace('<', "\\u003c");
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -190,7 +192,8 @@ fn render(report: &HtmlReport<'_>, headline: Option<&Headline>) -> String {
     )
 }
 
-/// Writes the page to a file; what was there before is replaced at once, so that no browser opens a half of it.
+/// Writes the report to `path`. An existing file is replaced atomically, so a browser never loads a
+/// partial report.
 pub fn write(path: &Path, report: &HtmlReport<'_>) -> io::Result<()> {
     replace_file(path, &html(report))
 }

@@ -1,22 +1,23 @@
-//! Which events of a run are on its page: all, or those that matter most where there are too many.
+//! Selects the events to include in an HTML report: all of them, or the most relevant if the run is
+//! too long.
 
 use crate::record::{EventIndex, EventKind, Record};
 use quorate_proto::raftpb::MessageType;
 
-/// Events on a page.
+/// Maximum number of events in a report.
 pub(super) const EVENTS_MAX: usize = 10_000;
 
-/// Events of a run that stands beside another one: those around the first difference.
+/// Number of events shown from the passing comparison run, centered on the first difference.
 const COMPARISON_EVENTS: usize = 1_000;
 
-/// The events around one of them, in order.
+/// Returns the indexes of up to `COMPARISON_EVENTS` consecutive events centered on the given event.
 pub(super) fn around(record: &Record, event_index: EventIndex) -> Vec<EventIndex> {
     let first = event_index.saturating_sub(COMPARISON_EVENTS / 2);
     let end = record.events.len().min(first + COMPARISON_EVENTS);
     (first..end).collect()
 }
 
-/// The events, in order. Those that are marked are among them.
+/// Returns the sorted indexes of the events to show. Events in `marked` are always included.
 pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<EventIndex> {
     let count = record.events.len();
     if count <= EVENTS_MAX {
@@ -35,8 +36,9 @@ pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<Event
     selected
 }
 
-/// The lower, the more it matters: what led to the end is near it, and the less an event says the nearer it must be. Both
-/// ends of a message have the same rank.
+/// Ranks an event by relevance; lower ranks are kept first. The rank is the distance from the end
+/// of the run, weighted so that routine events such as heartbeats are dropped sooner. A message's
+/// send and arrival have the same rank.
 fn rank(record: &Record, event_index: EventIndex, marked: &[EventIndex]) -> usize {
     let age = |event_index: EventIndex| record.events.len() - event_index;
     if marked.contains(&event_index) {

@@ -1,3 +1,5 @@
+//! Tests of the HTML report's size, contents and escaping.
+
 use super::*;
 use crate::options::Options;
 use crate::record::record;
@@ -25,10 +27,10 @@ fn report_of_a_long_run_is_bounded_in_size() {
     assert!(report.len() < 3_000_000, "{} bytes", report.len());
     assert!(
         report.len() > 1_000_000,
-        "it shows {} events",
+        "the report includes {} events",
         select::EVENTS_MAX
     );
-    let property = failure.property().expect("a known property");
+    let property = failure.property().unwrap();
     assert!(report.contains(property.description()));
     let anomaly = format!("\"anomaly\":\"{} (durable.ack)\"", property.anomaly());
     assert!(report.contains(&anomaly));
@@ -65,7 +67,7 @@ fn report_includes_the_nearest_passing_run() {
     let (data, _) = data.split_once("</script>").unwrap();
     let data: serde_json::Value = serde_json::from_str(data).unwrap();
     let text = |run: &serde_json::Value, event: &serde_json::Value| {
-        let event = &run["events"][event.as_u64().expect("it is there") as usize];
+        let event = &run["events"][event.as_u64().unwrap() as usize];
         run["texts"][event[4].as_u64().unwrap() as usize]
             .as_str()
             .unwrap()

@@ -1,58 +1,63 @@
-//! The kinds of faults, a row each: what scenarios call them and may say of them, and how random runs draw them.
+//! The table of fault kinds: each kind's name and parameters in scenario files, and its generator
+//! for random runs.
 //!
-//! A new kind is a variant of [`Kind`], a row here, and what it does to a cluster (`world/faults`).
+//! To add a kind, add a variant to [`Kind`], an entry to this table, and its effect on the cluster
+//! in `world/faults`.
 
 use super::{Alteration, Direction, Kind, MILLISECOND, RotTarget, SECOND, Shape};
 use crate::random::Stream;
 use crate::units::{Number, Unit};
 
-/// A kind that comes only in runs that end by looking for it.
+/// The name of the silent data corruption fault. It is injected only in runs that end by checking
+/// that the corruption is detected.
 pub const ALTERED: &str = "altered-data";
 
-/// A drill that scenarios ask for, on copies of the disks.
+/// The name of the quorum loss fault, which tests disaster recovery on copies of the disks. Only
+/// scenarios use it.
 pub const LOST_QUORUM: &str = "lost-quorum";
 
-/// Whether a fault or property belongs to the drill for a lost quorum, which comes in scenarios alone.
+/// Returns whether the fault or property `name` belongs to the quorum loss recovery test, which
+/// only scenarios run.
 pub fn is_recovery_test(name: &str) -> bool {
     name == LOST_QUORUM || name.starts_with("recover.")
 }
 
-/// Disk operations until a fuse blows, at most.
+/// The upper bound on the number of disk operations before a random crash point.
 const CRASH_POINT_OPERATIONS_MAX: u64 = 30;
 
-/// A kind of fault.
+/// The specification of one fault kind.
 #[derive(Debug)]
 pub(crate) struct KindSpec {
     pub(crate) name: &'static str,
     matches: fn(&Kind) -> bool,
-    /// The numbers that a scenario may give it.
+    /// The numeric parameters that a scenario can set.
     pub(crate) parameters: &'static [Parameter],
     pub(crate) extra_keys: ExtraKeys,
     pub(crate) duration: FaultDuration,
     pub(super) frequency: Frequency,
-    /// Whether there must be a process for it to mean something.
+    /// Whether the fault is skipped if its target is not running.
     pub(crate) needs_process: bool,
-    /// Whether it has no target.
+    /// Whether the fault affects the whole cluster instead of one target.
     pub(crate) targets_all: bool,
-    /// Whether it is a change of the members rather than something that goes wrong.
+    /// Whether the fault is a membership change rather than a failure.
     pub(crate) changes_members: bool,
-    /// One of a random run.
+    /// Creates a fault of this kind with random parameters.
     pub(super) sample: fn(&mut SampleContext<'_>) -> Kind,
-    /// One of a scenario.
+    /// Creates a fault of this kind from a scenario's values.
     pub(crate) from_scenario: fn(&dyn ScenarioValues) -> Kind,
 }
 
-/// A number of a kind, in the unit of its key.
+/// A numeric parameter of a fault kind.
 #[derive(Debug)]
 pub(crate) struct Parameter {
     pub(crate) key: &'static str,
     pub(crate) unit: Unit,
     pub(crate) default: Number,
-    /// The number of a fault; nothing if it has none.
+    /// Reads this parameter from a fault, or returns `None` if the fault does not have it.
     pub(crate) get: fn(&Kind) -> Option<i64>,
 }
 
-/// What else a scenario may say of a kind.
+/// The non-numeric keys that a scenario can set for a fault kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExtraKeys {
     None,
@@ -61,40 +66,40 @@ pub(crate) enum ExtraKeys {
     Alteration,
 }
 
-/// How long a kind of fault lasts.
+/// Describes how a kind of fault ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultDuration {
-    /// It is over at once.
+    /// The fault ends as soon as it is injected.
     Instant,
-    /// Its machines come back by themselves, one after the other.
+    /// The affected machines restart on their own, each after a random delay.
     Outage,
-    /// Until its end, which is that of the safety phase if nothing else is said.
+    /// The fault lasts until its `until` trigger, by default the end of the fault injection phase.
     Interval,
-    /// The same, and `restart_after` says it as well.
+    /// Like `Interval`, but a scenario can also give the duration as `restart_after`.
     Downtime,
 }
 
-/// How often a kind comes in random runs in which it comes at all.
+/// The relative frequency of a fault kind in the random runs that enable it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frequency {
     Normal,
-    /// It costs the cluster a lot.
+    /// Reduced weight, for faults that are very disruptive.
     Rare,
-    /// It is never drawn among others.
+    /// Excluded from random fault mixes.
     Never,
 }
 
-/// What a random run draws the numbers of a fault from.
+/// The inputs for sampling a fault's parameters in a random run.
 pub(super) struct SampleContext<'a> {
     pub(super) stream: &'a mut Stream,
     pub(super) members: u64,
-    /// How long faults last, about.
+    /// The typical duration of a fault.
     pub(super) length_ns: u64,
 }
 
-/// What a scenario says of a fault, with its draws made.
+/// The values that a scenario gives for a fault, with ranges already resolved to single values.
 pub(crate) trait ScenarioValues {
-    /// The number of this key.
+    /// Returns the value of the numeric parameter `key`.
     fn number(&self, key: &str) -> i64;
     fn shape(&self) -> Shape;
     fn direction(&self) -> Direction;
@@ -103,13 +108,13 @@ pub(crate) trait ScenarioValues {
 }
 
 impl FaultDuration {
-    /// Whether a scenario can say when it ends.
+    /// Returns whether a scenario can specify when the fault ends.
     pub(crate) fn is_configurable(self) -> bool {
         matches!(self, Self::Interval | Self::Downtime)
     }
 }
 
-/// A kind as most are.
+/// Creates a specification with the defaults that most fault kinds use.
 const fn row(
     name: &'static str,
     matches: fn(&Kind) -> bool,
@@ -131,7 +136,7 @@ const fn row(
     }
 }
 
-/// A kind without numbers.
+/// Specifies a fault kind without parameters.
 macro_rules! plain {
     ($name:literal, $kind:ident) => {
         row(
@@ -143,38 +148,39 @@ macro_rules! plain {
     };
 }
 
-/// A kind with one number: its key, unit and usual value in scenarios; how long it lasts, how often it comes and whether it
-/// needs a process; and what random runs draw.
+/// Specifies a fault kind with one numeric parameter. After the name and the variant, the arguments
+/// are the parameter's key, unit and default, then the kind's duration, frequency and
+/// `needs_process`, and finally the parameter's random generator.
 macro_rules! numbered {
     (
-        $name:literal, $kind:ident($type:ty), $key:literal, $unit:expr, $usual:expr,
-        $length:ident, $share:ident, $needs_process:literal,
-        $context:ident => $draw:expr
+        $name:literal, $kind:ident($type:ty), $key:literal, $unit:expr, $default:expr,
+        $duration:ident, $frequency:ident, $needs_process:literal,
+        $context:ident => $sample:expr
     ) => {
         KindSpec {
-            numbers: &[Parameter {
+            parameters: &[Parameter {
                 key: $key,
                 unit: $unit,
-                usual: $usual,
-                of: |kind| match kind {
+                default: $default,
+                get: |kind| match kind {
                     Kind::$kind(number) => Some(*number as i64),
                     _ => None,
                 },
             }],
-            length: FaultDuration::$length,
-            share: Share::$share,
+            duration: FaultDuration::$duration,
+            frequency: Frequency::$frequency,
             needs_process: $needs_process,
             ..row(
                 $name,
                 |kind| matches!(kind, Kind::$kind(_)),
-                |$context| Kind::$kind($draw),
+                |$context| Kind::$kind($sample),
                 |values| Kind::$kind(values.number($key) as $type),
             )
         }
     };
 }
 
-/// How many members are on the target's side of a cut.
+/// The number of members on the target's side of a partition.
 const SIZE: Parameter = Parameter {
     key: "size",
     unit: Unit::Count(1, 4),
@@ -187,7 +193,7 @@ const SIZE: Parameter = Parameter {
     },
 };
 
-/// All kinds.
+/// The specifications of all fault kinds.
 pub(crate) const KIND_SPECS: &[KindSpec] = &[
     KindSpec {
         duration: FaultDuration::Downtime,
@@ -393,7 +399,7 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
     },
 ];
 
-/// The names of the kinds that a random run draws from, as scenarios name them.
+/// The names of the fault kinds that random fault mixes choose from, as written in scenario files.
 pub const KINDS: &[&str] = &{
     let mut names = [""; KIND_SPECS.len() - 2];
     let (mut row, mut name) = (0, 0);
@@ -407,25 +413,25 @@ pub const KINDS: &[&str] = &{
     names
 };
 
-/// The row of this name.
+/// Returns the specification of the fault kind `name`. Panics if there is none.
 pub(super) fn spec_by_name(name: &str) -> &'static KindSpec {
     let row = KIND_SPECS.iter().find(|row| row.name == name);
-    row.unwrap_or_else(|| panic!("{name} is no kind of fault"))
+    row.unwrap_or_else(|| panic!("unknown fault kind {name}"))
 }
 
 impl Kind {
-    /// What is known of its kind.
+    /// Returns the specification of this fault kind.
     pub(crate) fn spec(&self) -> &'static KindSpec {
         let row = KIND_SPECS.iter().find(|row| (row.matches)(self));
-        row.expect("every kind has a row")
+        row.expect("every fault kind has a specification")
     }
 
-    /// Its name, as scenarios name it and as it is counted.
+    /// Returns the kind's name in scenario files and run statistics.
     pub fn name(&self) -> &'static str {
         self.spec().name
     }
 
-    /// Whether it is over as soon as it has happened.
+    /// Returns whether the fault is instantaneous, so that it has no end trigger.
     pub fn is_momentary(&self) -> bool {
         self.spec().duration == FaultDuration::Instant
     }

@@ -1,8 +1,8 @@
-//! The plan of a run: what goes wrong, where, from when and until when.
+//! The fault plan: which faults a run injects, on which members, and when.
 //!
-//! A plan is a list, drawn before the run begins, from the seed alone or from a scenario. Each of its faults has a
-//! random stream of its own for what can only be chosen when it happens, so that taking one fault out of a plan changes
-//! nothing about the others: a plan is what a shrinker would edit.
+//! The plan is a list that is generated before the run, from the seed or from a scenario. Each
+//! fault has its own random stream for choices that must wait until it is injected. Removing one
+//! fault therefore does not affect the others, which lets the shrinker edit a plan.
 
 pub(crate) mod kinds;
 
@@ -18,200 +18,206 @@ use kinds::{Frequency, SampleContext};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// One thing that goes wrong.
+/// One planned fault.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
-    /// Its name; other faults may refer to its target by it.
+    /// The fault's name. Other faults use the name to refer to this fault's target.
     pub name: String,
-    /// What happens.
+    /// The type of fault, with its parameters.
     pub kind: Kind,
-    /// The members that it hits.
+    /// The member to inject the fault into.
     pub target: Target,
-    /// When it begins.
+    /// The trigger that starts the fault.
     pub from: Trigger,
-    /// When it ends, counted from its beginning; nothing to what is over at once.
+    /// The trigger that ends the fault, with times relative to its start. Instantaneous faults
+    /// ignore it.
     pub until: Trigger,
 }
 
-/// When something happens.
+/// The time or condition that starts or ends a fault.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Trigger {
-    /// At a time.
+    /// Fires at this time, in nanoseconds.
     At(u64),
-    /// As soon as something holds, but not later than a time.
+    /// Fires as soon as a condition holds, or at a deadline.
     When {
-        /// What must hold.
+        /// The condition to wait for.
         predicate: Predicate,
-        /// The time at which it happens in any case.
+        /// The time at which the trigger fires even if the condition does not hold.
         at_most_ns: u64,
     },
 }
 
-/// The members that a fault hits.
+/// Selects the member that a fault is injected into.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Any member.
+    /// A random member.
     Any,
-    /// The leader, or any member while there is none.
+    /// The current leader, or a random member if there is no leader.
     Leader,
-    /// Any member that does not lead.
+    /// A random member other than the leader.
     Follower,
-    /// The member with this number, from 1.
+    /// The member with this 1-based number.
     Member(u64),
-    /// The members that an earlier fault of the plan hit.
+    /// The target of the fault at this index in the plan.
     SameAs(usize),
-    /// Any member but the one that an earlier fault of the plan hit.
+    /// A random member other than the target of the fault at this index in the plan.
     NotSameAs(usize),
 }
 
-/// What can go wrong.
+/// A type of fault, with its parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// `kill -9`; the process is started again in the end.
+    /// Kills the process, like `kill -9`. It restarts when the fault ends.
     Crash,
-    /// The machine loses its power.
+    /// Cuts power to the machine.
     PowerLoss,
-    /// All machines do.
+    /// Cuts power to all machines.
     PowerLossAll,
-    /// One member after the other is stopped and started, with a pause between them.
+    /// Restarts the members one at a time, with a pause between restarts.
     RollingRestart,
-    /// The power goes in the middle of the disk operation after so many more.
+    /// Sets a crash point: after this many more disk operations, power is lost in the middle of the
+    /// next one.
     Fuse(u64),
-    /// The next sync fails.
+    /// Makes the next fsync fail.
     FailedSync,
-    /// Only so many more bytes fit.
+    /// Limits the disk's free space to this many bytes.
     FullDisk(u64),
-    /// Disk operations take so many times as long.
+    /// Multiplies disk latency by this factor.
     SlowDisk(u64),
-    /// The disk answers nothing until the fault ends.
+    /// Blocks all disk operations until the fault ends.
     StalledDisk,
-    /// A sector changes where it lies.
+    /// Flips bits in one durable sector (bit rot).
     Rot(RotTarget),
-    /// Something in the data of a member is not what it was, and nothing on its disk shows that.
+    /// Silently corrupts one key in the member's checkpoint. The file's checksums stay valid.
     Alter(Alteration),
-    /// A drill, on copies of the disks: fewer than a quorum of the members are left for ever.
+    /// Tests disaster recovery after a permanent loss of quorum. It works on copies of the disks,
+    /// so the run is unaffected.
     LoseQuorum,
-    /// A sector of the next sync goes nowhere, and is missed when the power goes.
+    /// Makes the next sync silently drop one sector. The loss becomes visible after a power loss.
     LostWrite,
-    /// A sector of the next sync goes to another place, and that shows when the power goes.
+    /// Makes the next sync store one sector at the wrong offset. The damage becomes visible after a
+    /// power loss.
     MisdirectedWrite,
-    /// The process stands still; its clock goes on.
+    /// Pauses the process while its clock keeps running.
     Pause,
-    /// The machine is suspended: process and monotonic clock stand still.
+    /// Suspends the machine, which stops both the process and its monotonic clock.
     Suspend,
-    /// Links are cut.
+    /// Partitions the network.
     Partition(Shape, Direction),
-    /// Links are cut and healed in turn, each for so long.
+    /// Alternates between partitioning and healing the network. The last field is the length of
+    /// each phase, in nanoseconds.
     Flap(Shape, Direction, u64),
-    /// The target's links take so many times as long.
+    /// Multiplies the latency of the target's links by this factor.
     SlowLinks(u64),
-    /// The target's links lose so many messages in a million.
+    /// Drops messages on the target's links with this probability, in parts per million.
     LossyLinks(u32),
-    /// The target's links carry so many bytes in a second.
+    /// Limits the target's links to this many bytes per second.
     NarrowLinks(u64),
-    /// The target's connections break.
+    /// Resets the target's peer connections.
     Reset,
-    /// The monotonic clock runs at this rate, in a million.
+    /// Sets the rate of the monotonic clock. A rate of 1,000,000 means no drift.
     ClockRate(u64),
-    /// The wall clock is set forward or back by so many milliseconds.
+    /// Moves the wall clock by this many milliseconds, forward or backward.
     WallJump(i64),
-    /// Leadership is handed over to another member.
+    /// Transfers leadership to another member.
     Transfer,
-    /// The machine is gone, with its disk. An operator removes the member, and adds another one in its place.
+    /// Destroys the machine and its disk. A simulated operator then replaces the member.
     LostDisk,
-    /// A member that works is removed, and another one is added in its place.
+    /// Removes a healthy member and adds a new member to replace it.
     ReplaceMember,
-    /// The member is to be reached at other addresses from now on.
+    /// Changes the member's peer URLs.
     UpdateUrls,
 }
 
-/// Which files rot.
+/// The files that a bit rot fault may corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotTarget {
-    /// Any of them.
+    /// Any file.
     Anywhere,
-    /// The log's.
+    /// The WAL segments.
     Log,
-    /// The checkpoint's.
+    /// The checkpoint file.
     Image,
 }
 
-/// What is altered in the data of a member: one key that is there.
+/// The way in which [`Kind::Alter`] corrupts one live key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alteration {
-    /// Its value.
+    /// Changes the key's value.
     Value,
-    /// The revision of its last change.
+    /// Changes the key's mod revision.
     Revision,
-    /// It is missing.
+    /// Removes the key's latest revision.
     Missing,
-    /// There is another one beside it.
+    /// Inserts a spurious key next to the chosen key.
     Extra,
 }
 
 impl Alteration {
-    /// All of them.
+    /// All alterations.
     pub const ALL: [Self; 4] = [Self::Value, Self::Revision, Self::Missing, Self::Extra];
 }
 
-/// Which links a partition cuts.
+/// The topology of a network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Those of the target.
+    /// Isolates the target from all other members.
     Isolate,
-    /// Those between the target with some others, so many in all, and the rest.
+    /// Separates a group of this size, which includes the target, from the other members.
     Split(u64),
-    /// Those between two halves, drawn by lot.
+    /// Splits the members into two random groups.
     Halves,
-    /// Those between two halves, the target being on both sides.
+    /// Splits the other members into two groups that can both still reach the target.
     Bridge,
-    /// All.
+    /// Isolates every member from all others.
     Shatter,
 }
 
-/// In which direction links are cut.
+/// The direction in which a partition blocks messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// Both.
+    /// Blocks both directions.
     Both,
-    /// From the target's side to the others.
+    /// Blocks messages from the target's side to the other members.
     Out,
-    /// From the others to the target's side.
+    /// Blocks messages from the other members to the target's side.
     In,
 }
 
-/// A condition on the state of the cluster: all of its comparisons hold.
+/// A condition on the cluster's state, which holds when all of its comparisons hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Predicate {
-    /// As it was written.
+    /// The condition's source text, for display.
     pub text: String,
-    /// What must hold.
+    /// The comparisons that must all hold.
     pub comparisons: Vec<Comparison>,
 }
 
-/// A comparison of two numbers. One that is not known fails it.
+/// A comparison of two terms. It is false if either value is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Comparison {
-    /// What stands on the left.
+    /// The left operand.
     pub left: Term,
-    /// The relation.
+    /// The comparison operator.
     pub relation: Relation,
-    /// What stands on the right.
+    /// The right operand.
     pub right: Term,
 }
 
-/// A number: a constant, or what a subject shows plus a constant.
+/// An operand of a comparison: a constant, or a state variable plus a constant. This is not a Raft
+/// term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Term {
-    /// What shows it, if anything.
+    /// The state variable to read, or `None` if the operand is a constant.
     pub shown: Option<(Subject, Field)>,
-    /// Added to it.
+    /// The constant to add.
     pub plus: i64,
 }
 
-/// How two numbers are related.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the variant names are self-explanatory")]
 pub enum Relation {
     Less,
     AtMost,
@@ -221,22 +227,22 @@ pub enum Relation {
     More,
 }
 
-/// The members whose number counts.
+/// The cluster, member or fault whose state a [`Term`] reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// The cluster as a whole: the committed log.
+    /// The cluster as a whole, as defined by the committed Raft log.
     Cluster,
-    /// The member that leads.
+    /// The current leader.
     Leader,
-    /// The member with this number.
+    /// The member with this 1-based number.
     Member(u64),
-    /// The members that this fault of the plan hit.
+    /// The target of the fault at this index in the plan.
     TargetOf(usize),
 }
 
-/// What is shown.
+/// A state variable that a [`Term`] can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names are those of Raft and of the store")]
+#[expect(missing_docs, reason = "the variants are standard Raft and MVCC terms")]
 pub enum Field {
     Term,
     Committed,
@@ -245,38 +251,40 @@ pub enum Field {
     Durable,
     Revision,
     Compacted,
-    /// 1 while it leads.
+    /// 1 if the member is the leader, otherwise 0.
     Leads,
-    /// 1 while it has a process.
+    /// 1 if the member's process is running, otherwise 0.
     Runs,
-    /// Checkpoints that it has written.
+    /// The number of checkpoints that the member has written.
     Checkpoints,
-    /// Snapshots that it has installed.
+    /// The number of snapshots that the member has installed.
     Snapshots,
-    /// Voters of the cluster.
+    /// The number of voters in the cluster.
     Voters,
-    /// Of a fault: 1 once it has begun.
+    /// 1 if the fault has started, otherwise 0.
     Begun,
-    /// Of a fault: 1 once it is over, or will never be.
+    /// 1 if the fault has ended or was skipped, otherwise 0.
     Over,
 }
 
-/// How often which kinds happen in a random run. Weights are relative to each other; 0 is never.
+/// The mix of faults for one random run (swarm testing).
 #[derive(Clone, Debug)]
 pub struct Swarm {
-    /// The mean time between two faults.
+    /// The mean time between faults.
     pub interval_ns: u64,
-    /// How long a fault lasts, about.
+    /// The typical duration of a fault.
     pub length_ns: u64,
-    /// The kinds with their weights, in a fixed order.
+    /// The name and relative weight of each fault kind, in a fixed order. A weight of 0 disables
+    /// the kind.
     pub weights: Vec<(&'static str, u64)>,
 }
 
-/// The leader is hit more often than chance would have it, in a million.
+/// The probability that a random fault targets the leader instead of a random member, in parts per
+/// million.
 const LEADER_PPM: u32 = 350_000;
 
 impl Swarm {
-    /// The mixture of a run, in which each kind is absent half of the time.
+    /// Samples a fault mix, in which each kind is disabled with a probability of 50%.
     pub fn sample(stream: &mut Stream, election_ns: u64) -> Self {
         let weights = KINDS.iter().map(|kind| {
             let weight = match stream.chance(500_000) {
@@ -296,7 +304,7 @@ impl Swarm {
         }
     }
 
-    /// The faults of a run that is to be hit until `end_ns`.
+    /// Generates a plan whose faults all start before `end_ns`.
     pub fn plan(&self, stream: &mut Stream, members: u64, end_ns: u64) -> Vec<Fault> {
         let mut faults = Vec::new();
         let mut at_ns = stream.with_tail(self.interval_ns);
@@ -332,7 +340,7 @@ impl Swarm {
     }
 }
 
-/// A fault of this name, with its numbers drawn.
+/// Returns a fault of the kind `name`, with random parameters.
 pub fn sample_kind(stream: &mut Stream, name: &str, members: u64, length_ns: u64) -> Kind {
     (kinds::spec_by_name(name).sample)(&mut SampleContext {
         stream,
@@ -342,7 +350,7 @@ pub fn sample_kind(stream: &mut Stream, name: &str, members: u64, length_ns: u64
 }
 
 impl Trigger {
-    /// The time at which it comes at the latest.
+    /// Returns the latest time at which the trigger fires.
     pub fn latest_ns(&self) -> u64 {
         match self {
             Self::At(at_ns) => *at_ns,
@@ -352,7 +360,7 @@ impl Trigger {
 }
 
 impl Predicate {
-    /// Whether all comparisons hold, by what each of their terms comes to.
+    /// Returns whether all comparisons hold, using `value` to evaluate their operands.
     pub fn holds(&self, value: impl Fn(Term) -> Option<i64>) -> bool {
         self.comparisons.iter().all(|it| {
             let both = value(it.left).zip(value(it.right));
@@ -362,7 +370,7 @@ impl Predicate {
 }
 
 impl Relation {
-    /// Whether two numbers are related so.
+    /// Applies this operator to `left` and `right`.
     pub fn holds(self, left: i64, right: i64) -> bool {
         match self {
             Self::Less => left < right,

@@ -1,4 +1,4 @@
-//! What worlds tell a record in the same way: messages, writes, and what a member holds.
+//! Recording helpers that the simulators share, for Raft messages, WAL writes and store contents.
 
 use quorate_core::boundary;
 use quorate_core::node::Node;
@@ -13,7 +13,7 @@ use super::{
 };
 
 impl Operation {
-    /// One that begins.
+    /// Creates an operation that has not reached its member yet.
     pub(crate) fn new(client: EventLocation, member: MemberId, summary: summary::Summary) -> Self {
         Self {
             by: client,
@@ -32,7 +32,7 @@ impl Operation {
 }
 
 impl WatchDelivery {
-    /// What a watcher is told by this response.
+    /// Summarizes a watch response that `watcher` received.
     pub(crate) fn new(watcher: usize, response: &WatchResponse) -> Self {
         let summary::Summary { text, keys } = summary::watch(response);
         let revisions = response.events.iter().filter_map(|it| it.kv.as_ref());
@@ -47,7 +47,7 @@ impl WatchDelivery {
 }
 
 impl Record {
-    /// A message leaves, with this number on its link.
+    /// Records that a Raft message was sent. `number` identifies the message on its link.
     pub(crate) fn record_sent(
         &mut self,
         (from, to, number): (MemberId, MemberId, u64),
@@ -77,7 +77,7 @@ impl Record {
         self.add_message(number, recorded);
     }
 
-    /// A member wants something written.
+    /// Records that a member queued a WAL write, and summarizes any entries not seen before.
     pub(crate) fn record_write(&mut self, write: &boundary::Write, event: Event) {
         let recorded = Write {
             number: write.number.0,
@@ -96,7 +96,7 @@ impl Record {
         }
     }
 
-    /// The keys and leases that a member has from now on.
+    /// Records a member's current keys and leases in their histories.
     pub(crate) fn record_content(&mut self, member: MemberId, node: &Node) {
         let now = self.now();
         let all_keys = RangeRequest {
@@ -107,7 +107,8 @@ impl Record {
         let found = node.view().range(&all_keys).map(|it| it.kvs);
         let found = found.unwrap_or_default().into_iter();
         let keys = found.map(|kv| ((member, kv.key.to_vec()), kv));
-        // No key of a run is as long as that.
+        // This range covers all of the member's keys, because simulated keys are shorter than 64
+        // bytes.
         let all = (member, Vec::new())..=(member, vec![u8::MAX; 64]);
         self.histories.keys.replace_range(now, all, keys);
         let leases = node.leases().map(|it| {

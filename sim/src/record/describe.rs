@@ -1,4 +1,4 @@
-//! Events in words, for people.
+//! Formats recorded events as human-readable text.
 
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
@@ -7,11 +7,11 @@ use super::notes::note;
 use super::{Entries, EventIndex, EventKind, Message, Record, summary};
 use crate::labels::fault_label;
 
-/// So many entries are told one by one.
+/// Maximum number of Raft entries that one event's description lists individually.
 const ENTRIES_MAX: usize = 8;
 
 impl Record {
-    /// An event as one line: its number, its time in seconds, where it happened, and what it was.
+    /// Formats an event as one line: its number, time in seconds, location and description.
     pub(crate) fn event_line(&self, event_index: EventIndex) -> String {
         let event = &self.events[event_index];
         format!(
@@ -23,7 +23,7 @@ impl Record {
         )
     }
 
-    /// What happens at a moment, in a few words, without where and when.
+    /// Returns a short description of an event, without its time or location.
     pub fn describe(&self, event_index: EventIndex) -> String {
         let Some(event) = self.events.get(event_index) else {
             return String::new();
@@ -93,7 +93,7 @@ impl Record {
             EventKind::Begins(index) => {
                 let operation = operation(index);
                 match operation.member {
-                    // Seen from outside: the member is known by its answer.
+                    // When a run is observed from outside, the member is unknown until it responds.
                     MemberId(0) => format!("sends a request: {}", operation.text),
                     member => format!(
                         "sends a request to {}: {}",
@@ -140,7 +140,8 @@ impl Record {
         }
     }
 
-    /// What entries do, in brackets.
+    /// Returns a parenthesized summary of the entries' contents, or an empty string if none were
+    /// recorded.
     fn describe_entries(&self, entries: &Entries) -> String {
         let each = entries.runs().iter();
         let each = each.flat_map(|&(first, last, term)| (first..=last).map(move |it| (it, term)));
@@ -175,7 +176,7 @@ impl Record {
         words.join(" ")
     }
 
-    /// What a message says.
+    /// Returns a short description of a Raft message.
     pub fn message(&self, message: &Message) -> String {
         let Message {
             term,

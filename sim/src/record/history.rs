@@ -1,6 +1,8 @@
-//! What something was when: the histories of members, keys, leases and watchers, from which any moment can be read again.
+//! Versioned state of members, keys, leases and watchers, which can be queried as of any recorded
+//! event.
 //!
-//! Only changes are kept, so a look at any moment is a search in a sorted list, forwards as well as backwards.
+//! Only changes are stored, so every lookup is a binary search, regardless of the direction in
+//! which the debugger moves.
 
 use std::collections::BTreeMap;
 
@@ -9,79 +11,81 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::EventIndex;
 
-/// The values that something had, by when it got them; `None` while it was not there.
+/// The successive values of one item, each with the event that set it. `None` means that the item
+/// did not exist.
 #[derive(Clone, Debug)]
 pub struct History<T>(Vec<(EventIndex, Option<T>)>);
 
-/// The histories of things that are named by a key.
+/// A map that holds one [`History`] per key.
 #[derive(Clone, Debug)]
 pub struct Table<K, T>(BTreeMap<K, History<T>>);
 
-/// Everything that has a history.
+/// All versioned state of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Histories {
-    /// The cluster as a whole: what the committed log has come to. Of its state only some numbers mean anything.
+    /// Cluster-wide state according to the committed Raft log. Only `committed`, `revision`,
+    /// `compacted` and `voters` are set.
     pub cluster: Table<(), MemberState>,
-    /// Members; nothing while their process is not there.
+    /// Each member's state. The value is `None` while the member is down.
     pub members: Table<MemberId, MemberState>,
-    /// Keys, as each member has them.
+    /// Each member's key-value pairs, by (member, key).
     pub keys: Table<(MemberId, Vec<u8>), KeyValue>,
-    /// Leases, as each member knows them.
+    /// Each member's leases, by (member, lease ID).
     pub leases: Table<(MemberId, i64), Lease>,
-    /// Watchers.
+    /// Each watcher's connection and watches, by watcher number.
     pub watchers: Table<usize, WatcherState>,
 }
 
-/// What a member says of itself, and what its disk holds.
+/// A member's Raft, disk and store state at one point in a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberState {
     /// The current term.
     pub term: u64,
-    /// The member that it has voted for in the term on its disk.
+    /// The vote in the member's persisted hard state.
     pub vote: Option<MemberId>,
-    /// Whether it leads.
+    /// Whether the member is leader.
     pub leads: bool,
-    /// Whether it has no vote.
+    /// Whether the member is a learner.
     pub is_learner: bool,
-    /// The member that it takes for the leader.
+    /// The leader that this member knows of, if any.
     pub leader: Option<MemberId>,
     /// The commit index.
     pub committed: u64,
     /// The applied index.
     pub applied: u64,
-    /// The last entry of its log.
+    /// Index of the last entry in the member's Raft log.
     pub last: u64,
-    /// The last entry of its log that is on its disk.
+    /// Index of the last entry that is durable in the member's WAL.
     pub durable: u64,
-    /// The applied index of its last checkpoint.
+    /// Applied index of the member's latest checkpoint.
     pub image: u64,
-    /// Checkpoints that were written on its machine.
+    /// Number of checkpoints written on the member's machine.
     pub checkpoints: u64,
-    /// Snapshots that were installed there.
+    /// Number of snapshots installed on the member's machine.
     pub snapshots: u64,
-    /// The revision of its store.
+    /// Current revision of the member's store.
     pub revision: i64,
     /// The compact revision.
     pub compacted: i64,
-    /// How many vote by what it has applied.
+    /// Number of voters in the configuration that the member has applied.
     pub voters: u64,
 }
 
-/// A lease as a member knows it.
+/// The state of a lease on one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Its TTL in seconds.
+    /// The granted TTL, in seconds.
     pub ttl: i64,
-    /// What was left of it when that was last written to the log; 0 if it never was.
+    /// Remaining TTL in seconds at the last lease checkpoint, or 0 if there has been none.
     pub remaining_ttl: i64,
 }
 
-/// A watcher.
+/// The state of a connected watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatcherState {
-    /// Where it is connected.
+    /// The member that the watcher is connected to.
     pub member: MemberId,
-    /// What it follows, and the revision that it waits for.
+    /// One description per watch, giving its key range and the next revision that it expects.
     pub follows: Vec<String>,
 }
 
@@ -98,13 +102,13 @@ impl<K, T> Default for Table<K, T> {
 }
 
 impl<T: PartialEq> History<T> {
-    /// What it was at a moment.
+    /// Returns the value as of the given event, or `None` if the item did not exist then.
     pub fn at(&self, event_index: EventIndex) -> Option<&T> {
         let after = self.0.partition_point(|(since, _)| *since <= event_index);
         self.0[..after].last().and_then(|(_, value)| value.as_ref())
     }
 
-    /// Every value with the moment at which it came.
+    /// Returns every change in chronological order, as (event, new value).
     pub fn changes(&self) -> impl DoubleEndedIterator<Item = (EventIndex, Option<&T>)> {
         self.0.iter().map(|(since, value)| (*since, value.as_ref()))
     }
@@ -113,7 +117,7 @@ impl<T: PartialEq> History<T> {
         match self.0.last_mut() {
             None if value.is_none() => {}
             Some((_, last)) if *last == value => {}
-            // Only what it was after an event counts.
+            // If one event makes several changes, keep only the last.
             Some((since, last)) if *since == event_index => *last = value,
             _ => self.0.push((event_index, value)),
         }
@@ -121,27 +125,28 @@ impl<T: PartialEq> History<T> {
 }
 
 impl<K: Clone + Ord, T: PartialEq> Table<K, T> {
-    /// The history of one of them.
+    /// Returns the history of `key`.
     pub fn get(&self, key: &K) -> Option<&History<T>> {
         self.0.get(key)
     }
 
-    /// All that ever were, in the order of their keys.
+    /// Returns the history of every key that was ever recorded, in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &History<T>)> {
         self.0.iter()
     }
 
-    /// What one of them was at a moment.
+    /// Returns the value of `key` as of the given event.
     pub fn at(&self, key: &K, event_index: EventIndex) -> Option<&T> {
         self.get(key)?.at(event_index)
     }
 
-    /// One of them is this from now on.
+    /// Sets the value of `key` from the given event onward. `None` marks the key as absent.
     pub fn set(&mut self, event_index: EventIndex, key: K, value: Option<T>) {
         self.0.entry(key).or_default().set(event_index, value);
     }
 
-    /// Those that lie in a range of keys are these from now on, and no others. Both are in order.
+    /// Replaces the contents of `range` with `values` from the given event onward. Keys in the
+    /// range that `values` omits become absent.
     pub(crate) fn replace_range(
         &mut self,
         event_index: EventIndex,

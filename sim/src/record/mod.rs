@@ -1,15 +1,19 @@
-//! The structured record of a run: what happened, in types, to be looked at afterwards.
+//! Structured event log of a simulated run, used by the debugger and by failure reports.
 //!
-//! A run is recorded when it is made through [`record`], and only then: any other run costs a comparison for each of its
-//! events. Recording draws nothing and decides nothing, so the trace of the run is the same. The record lies outside of the
-//! run, so that it holds what led to a panic, too.
+//! Only runs started through [`record`] are recorded; other runs pay one comparison per event.
+//! Recording consumes no randomness and affects no decision, so it does not change the trace. The
+//! record is stored outside the run, so it survives a panic.
 //!
-//! Everything is in the order in which it happened. A [`Moment`] is a place in [`Record::events`]; the `number` of an event
-//! is that of the readable trace, so that both can be read side by side.
+//! Events are stored in chronological order. An [`EventIndex`] is an index into [`Record::events`].
+//! Each event also carries the `number` of its line in the text trace, so that the two can be read
+//! side by side.
+//!
+//! A write can be followed through the record, because its ticket is the request ID in its Raft
+//! entry:
 //!
 //! ```text
-//!   operation ─► asked at a member ─► entry (index, term) ─► messages ─► writes ─► positions ─► answered ─► heard
-//!       └── ticket ──────────────────── request id ┘
+//!   operation ─► arrival ─► entry ─► messages ─► WAL writes ─► commit, apply ─► response
+//!       └─ ticket = request ID ┘
 //! ```
 
 mod capture;
@@ -33,142 +37,145 @@ use history::Histories;
 use summary::KeyRange;
 
 thread_local! {
-    /// The record of the run that is made on this thread.
+    /// The record of the run on this thread, or `None` if recording is off.
     static RECORD: RefCell<Option<Record>> = const { RefCell::new(None) };
 }
 
-/// A place in [`Record::events`].
+/// An index into [`Record::events`].
 pub type EventIndex = usize;
 
-/// A run, as it happened.
+/// The structured event log of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
-    /// The members, as they came, with the names that people call them by.
+    /// Each member's ID and display name, in the order in which the members were added.
     pub members: Vec<(MemberId, String)>,
-    /// Everything that happened.
+    /// All events, in chronological order.
     pub events: Vec<Event>,
-    /// The messages between members.
+    /// All Raft messages sent between members.
     pub messages: Vec<Message>,
-    /// The entry that made each revision of the store.
+    /// For each store revision, the index of the Raft entry that created it.
     pub revisions: BTreeMap<i64, u64>,
-    /// The entries of all logs, by index and term.
+    /// Every Raft entry that any member wrote, keyed by (index, term).
     pub entries: BTreeMap<(u64, u64), Entry>,
-    /// What clients asked for.
+    /// All client operations, in the order in which they started.
     pub operations: Vec<Operation>,
-    /// What members, keys, leases and watchers were when.
+    /// The state of members, keys, leases and watchers over time.
     pub histories: Histories,
-    /// A message that takes longer than this is late.
+    /// Latency in nanoseconds above which a message counts as late.
     pub late_ns: u64,
-    /// What clients of registers saw, for judges that know nothing of the run.
+    /// The client history of the `register` workload, for black-box linearizability checkers.
     pub registers: History,
-    /// The draws of the run, if its decisions were logged (by `decisions::record`).
+    /// The run's random choices. Empty unless the run was wrapped in `decisions::record`.
     pub draws: Vec<RandomChoice>,
-    /// The lines of the readable trace: line `n` is that of event number `n + 1`.
+    /// The lines of the text trace. The line at index `n` belongs to event number `n + 1`.
     lines: Vec<Box<str>>,
-    /// Where things that are named from outside are found.
+    /// Index into `messages` by (sender, receiver, message number). The next two maps index
+    /// `operations` by (client, call number) and by ticket.
     message_indexes: BTreeMap<(MemberId, MemberId, u64), usize>,
     operation_indexes: BTreeMap<(EventLocation, u64), usize>,
     ticket_operations: BTreeMap<u64, usize>,
 }
 
-/// Something that happened.
+/// One recorded event.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// The number of the readable trace's event that it belongs to.
+    /// Number of the line in the text trace that this event belongs to.
     pub number: u64,
-    /// When.
+    /// Virtual time of the event, in nanoseconds.
     pub at_ns: u64,
-    /// Where.
+    /// The member, client or other actor at which the event occurred.
     pub place: EventLocation,
-    /// What.
+    /// The kind of event and its details.
     pub what: EventKind,
 }
 
-/// Something that was left to chance.
+/// One value that the run took from a random stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RandomChoice {
-    /// The last event before it.
+    /// The last event recorded before this choice.
     pub after: EventIndex,
-    /// What for, as a number (`random::Purpose`).
+    /// The stream's `random::Purpose`, as a number.
     pub purpose: u64,
-    /// The member or client that it is for.
+    /// The member, client or link that owns the stream.
     pub node: u64,
-    /// Its place among the draws of its stream, from 1.
+    /// One-based position of this choice in its stream.
     pub counter: u64,
-    /// What it came to.
+    /// The raw random value.
     pub value: u64,
 }
 
-/// Where something happens.
+/// The actor at which an event occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventLocation {
-    /// At a member.
+    /// A cluster member.
     Member(MemberId),
-    /// At a client that reads and writes.
+    /// A client that reads and writes keys.
     Client(usize),
-    /// At a client that watches.
+    /// A client that watches keys.
     Watcher(usize),
-    /// At the client that looks in the end whether everything works.
+    /// The checker's own client, which probes the cluster at the end of the run.
     Judge,
-    /// At the operator that looks after space and alarms.
+    /// The simulated operator, which frees space and clears alarms.
     Operator,
-    /// Everywhere.
+    /// The cluster as a whole.
     Everywhere,
 }
 
-/// What happens.
+/// The kind of a recorded event, with its details.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EventKind {
-    /// A message leaves.
+    /// A member sends the message at this index in [`Record::messages`].
     Sends(usize),
-    /// A message arrives, or would have if its member had been up.
+    /// The message at this index in [`Record::messages`] arrives, or is dropped on arrival, for
+    /// example because the receiver is down.
     Hears(usize),
-    /// The member wants something written.
+    /// A member queues a WAL write.
     Wants(Write),
-    /// It is told that everything up to this write is on the disk.
+    /// A member's WAL writes up to this write number have completed.
     Written(u64),
-    /// Its term, its commit index, its applied index or its role has changed.
+    /// A member's term, commit index, applied index or leadership changes.
     Moves(Position),
-    /// A client begins an operation.
+    /// A client starts the operation at this index in [`Record::operations`].
     Begins(usize),
-    /// It reaches a member.
+    /// The request of the operation at this index reaches a member.
     Asked(usize),
-    /// The member answers.
+    /// A member responds to the operation at this index.
     Answers(usize),
-    /// The client hears the answer, or gives up.
+    /// The client receives the response to the operation at this index, or times out.
     Ends(usize),
-    /// A watcher is told something.
+    /// A watcher receives a watch response.
     Told(WatchDelivery),
-    /// A fault of the plan, by its place there, begins.
+    /// A fault starts. The fields are its index in the fault plan and the name of its kind.
     FaultBegins(usize, &'static str),
-    /// It is over.
+    /// The fault with this index in the fault plan ends.
     FaultEnds(usize),
-    /// A property does not hold: which, and what was seen.
+    /// A property is violated. The fields are the property ID and the evidence.
     Breaks(String, String),
-    /// Something else, in the words of the readable trace, with the number that goes with it.
+    /// Any other event, such as a restart. The fields are its key in the text trace and a numeric
+    /// detail.
     Happens(&'static str, u64),
-    /// A remark of the program under test.
+    /// A note that the code under test added with `Client::note`.
     Remarks(String),
 }
 
-/// What a member wants written at once.
+/// One WAL write that a member has queued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Its number at this member.
+    /// The write's sequence number on its member.
     pub number: u64,
-    /// The entries.
+    /// The Raft entries to append.
     pub entries: Entries,
-    /// (term, vote, commit), if they are written.
+    /// The Raft hard state as (term, vote, commit index), if the write includes it.
     pub hard_state: Option<(u64, u64, u64)>,
-    /// Whether it must be synced.
+    /// Whether the write requires an fsync.
     pub must_sync: bool,
 }
 
-/// Which entries: (first index, last index, term), for each term.
+/// A sequence of Raft entries, run-length encoded as one (first index, last index, term) per term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries(Vec<(u64, u64, u64)>);
 
-/// Where a member is in the log.
+/// A member's Raft progress and role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// The current term.
@@ -177,131 +184,133 @@ pub struct Position {
     pub committed: u64,
     /// The applied index.
     pub applied: u64,
-    /// Whether it leads.
+    /// Whether the member is leader.
     pub leads: bool,
 }
 
-/// What a watcher is told.
+/// A summary of a watch response that a watcher received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchDelivery {
-    /// The watcher.
+    /// Number of the receiving watcher.
     pub watcher: usize,
-    /// The first revision and the last one, if there are events.
+    /// Revisions of the response's first and last events, or `None` if it has no events.
     pub revisions: Option<(i64, i64)>,
-    /// In short.
+    /// A short description of the response.
     pub text: String,
-    /// The keys.
+    /// The keys of the response's events.
     pub keys: Vec<KeyRange>,
 }
 
-/// A message between members.
+/// A recorded Raft message and its delivery history.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// The member that sends it.
+    /// The sender.
     pub from: MemberId,
-    /// The member that it is for.
+    /// The receiver.
     pub to: MemberId,
-    /// Its kind.
+    /// The Raft message type.
     pub kind: MessageType,
-    /// The term.
+    /// The message's term.
     pub term: u64,
-    /// The index that it speaks of.
+    /// The message's `index` field. For an append, this is the index that precedes the new entries.
     pub index: u64,
-    /// The term of that index.
+    /// The term of the entry at `index`.
     pub log_term: u64,
     /// The commit index.
     pub commit: u64,
-    /// The entries.
+    /// The Raft entries that the message carries.
     pub entries: Entries,
-    /// Whether it refuses.
+    /// Whether the message rejects an append or a vote request.
     pub rejects: bool,
-    /// When it was sent.
+    /// The event at which the message was sent.
     pub sent: EventIndex,
-    /// When it arrived; several times if it was repeated.
+    /// The events at which the message arrived. A duplicated message arrives more than once.
     pub arrived: Vec<EventIndex>,
-    /// Why it was lost, if it was.
+    /// The reason that the message was dropped, if it was.
     pub lost: Option<&'static str>,
 }
 
-/// What became of a message.
+/// The delivery outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryStatus {
-    /// The run was over first.
+    /// The message was still in flight when the run ended.
     UnderWay,
-    /// It arrived once.
+    /// The message arrived once, on time.
     Delivered,
-    /// It arrived once, and took longer than the network of the run would have it by itself.
+    /// The message arrived once, but its latency exceeded [`Record::late_ns`].
     Late,
-    /// It arrived several times.
+    /// The message was duplicated and arrived more than once.
     Repeated,
-    /// It never arrived.
+    /// The message was dropped.
     Lost,
 }
 
-/// An entry of the log.
+/// A summary of a Raft log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The id of the request that it holds; 0 if it holds none.
+    /// ID of the request in the entry, or 0 if the entry holds no request.
     pub id: u64,
-    /// What it does, in short.
+    /// A short description of the entry.
     pub text: String,
-    /// The keys that it speaks of.
+    /// The keys and key ranges that the entry reads or writes.
     pub keys: Vec<KeyRange>,
 }
 
-/// What a client asked for, from call to answer.
+/// A client operation, from request to response.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// The client that asked.
+    /// The client that sent the request.
     pub by: EventLocation,
-    /// Which member.
+    /// The member that the request was sent to.
     pub member: MemberId,
-    /// What, in short.
+    /// A short description of the request.
     pub text: String,
-    /// The keys that it speaks of.
+    /// The keys and key ranges that the request reads or writes.
     pub keys: Vec<KeyRange>,
-    /// The id under which it stands in the log, once it has one.
+    /// The request ID that the member assigned, which also identifies the request's Raft entry.
     pub ticket: Option<u64>,
-    /// When it began.
+    /// The event at which the client sent the request.
     pub began: EventIndex,
-    /// When it reached the member.
+    /// The event at which the request reached the member.
     pub asked: Option<EventIndex>,
-    /// When the member answered.
+    /// The event at which the member responded.
     pub answered: Option<EventIndex>,
-    /// When the client heard of it or gave up.
+    /// The event at which the client received the response or timed out.
     pub ended: Option<EventIndex>,
-    /// What the client heard; nothing if it does not know what became of it.
+    /// A description of the response that the client received, or `None` if the outcome is unknown
+    /// to the client.
     pub answer: Option<String>,
-    /// What the member said, which the client need not have heard.
+    /// A description of the response that the member sent, which may never have reached the client.
     pub said: Option<String>,
 }
 
-/// Does something that makes a run on this thread, and records that run.
+/// Calls `run`, and returns its result together with a record of the simulation that it ran on this
+/// thread.
 pub fn record<T>(run: impl FnOnce() -> T) -> (T, Record) {
     let before = RECORD.replace(Some(Record::default()));
     let result = run();
     let record = RECORD
         .replace(before)
-        .expect("the record that was put there");
+        .expect("the record is still installed after the run");
     (result, record)
 }
 
-/// From now on what happens on this thread is recorded, until [`end`].
+/// Starts recording on this thread, until [`end`] is called.
 pub(crate) fn begin() {
     RECORD.set(Some(Record::default()));
 }
 
-/// What was recorded.
+/// Stops recording on this thread and returns the record.
 pub(crate) fn end() -> Record {
     RECORD.take().unwrap_or_default()
 }
 
-/// Whether the run that begins now is recorded.
+/// Returns whether this thread is recording.
 pub(crate) fn is_enabled() -> bool {
     RECORD.with_borrow(Option::is_some)
 }
 
-/// Adds to the record, if there is one.
+/// Calls the closure with this thread's record, if recording is enabled.
 pub(crate) fn add(add: impl FnOnce(&mut Record)) {
     RECORD.with_borrow_mut(|record| {
         if let Some(record) = record {
@@ -322,25 +331,25 @@ impl Entries {
         Self(runs)
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether an entry is among them.
+    /// Returns whether the entry with this index and term is included.
     pub fn contains(&self, index: u64, term: u64) -> bool {
         let mut runs = self.0.iter();
         runs.any(|&(first, last, run_term)| run_term == term && (first..=last).contains(&index))
     }
 
-    /// The term of the entry with this index, if it is among them.
+    /// Returns the term of the entry at `index`, if that entry is included.
     pub fn term(&self, index: u64) -> Option<u64> {
         let mut runs = self.0.iter();
         let run = runs.find(|(first, last, _)| (*first..=*last).contains(&index));
         run.map(|(.., term)| *term)
     }
 
-    /// (first index, last index, term), for each term.
+    /// Returns one (first index, last index, term) tuple per term.
     pub fn runs(&self) -> &[(u64, u64, u64)] {
         &self.0
     }
@@ -360,19 +369,20 @@ impl fmt::Display for Entries {
 }
 
 impl Record {
-    /// The line of the readable trace with this number.
+    /// Returns the line of the text trace with this one-based number.
     pub fn line(&self, number: u64) -> Option<&str> {
         let position = usize::try_from(number.checked_sub(1)?).ok()?;
         self.lines.get(position).map(|line| &**line)
     }
 
-    /// What people call a member.
+    /// Returns a member's display name, such as `m1`, or its hexadecimal ID if the member is
+    /// unknown.
     pub fn name(&self, member: MemberId) -> String {
         let known = self.members.iter().find(|(id, _)| *id == member);
         known.map_or_else(|| format!("{:x}", member.0), |(_, name)| name.clone())
     }
 
-    /// What people call a place.
+    /// Returns the display name of an event location, such as `m1` or `client 2`.
     pub fn location_name(&self, location: EventLocation) -> String {
         match location {
             EventLocation::Member(member) => self.name(member),
@@ -384,7 +394,7 @@ impl Record {
         }
     }
 
-    /// What became of a message.
+    /// Returns the delivery outcome of a message.
     pub fn delivery_status(&self, message: &Message) -> DeliveryStatus {
         let Some(&arrived) = message.arrived.first() else {
             return match message.lost {
@@ -402,12 +412,12 @@ impl Record {
         }
     }
 
-    /// The operation whose request has this id.
+    /// Returns the index of the operation with this request ID.
     pub fn by_ticket(&self, ticket: u64) -> Option<usize> {
         self.ticket_operations.get(&ticket).copied()
     }
 
-    /// The operation that an event belongs to.
+    /// Returns the index of the client operation that an event belongs to, if any.
     pub fn operation_at(&self, event_index: EventIndex) -> Option<usize> {
         match self.events.get(event_index)?.what {
             EventKind::Begins(it)
@@ -418,19 +428,20 @@ impl Record {
         }
     }
 
-    /// The last event that has happened at a time.
+    /// Returns the last event at or before the virtual time `at_ns`.
     pub fn at_time(&self, at_ns: u64) -> EventIndex {
         let after = self.events.partition_point(|event| event.at_ns <= at_ns);
         after.saturating_sub(1)
     }
 
-    /// The first event with a number of the readable trace, or the one after it.
+    /// Returns the first event whose trace line number is at least `number`, or else the last
+    /// event.
     pub fn at_number(&self, number: u64) -> EventIndex {
         let before = self.events.partition_point(|event| event.number < number);
         before.min(self.events.len().saturating_sub(1))
     }
 
-    /// The run fails at this moment: the property, and what was seen.
+    /// Appends a property violation, at the time and location of the last event.
     pub(crate) fn fail(&mut self, property: &str, evidence: &str) {
         if let Some(last) = self.events.last().cloned() {
             let kind = EventKind::Breaks(property.to_owned(), evidence.to_owned());
@@ -438,25 +449,26 @@ impl Record {
         }
     }
 
-    /// One more member is known, which need not have been one in the beginning.
+    /// Registers a member's display name, unless it already has one. Members can join during a run.
     pub(crate) fn add_member(&mut self, member: MemberId, name: impl FnOnce() -> String) {
         if !self.members.iter().any(|(id, _)| *id == member) {
             self.members.push((member, name()));
         }
     }
 
-    /// A line of the readable trace.
+    /// Appends a line of the text trace.
     pub(crate) fn add_line(&mut self, line: &str) {
         self.lines.push(line.into());
     }
 
-    /// Something happened.
+    /// Appends an event and returns its index.
     pub(crate) fn push(&mut self, event: Event) -> EventIndex {
         self.events.push(event);
         self.events.len() - 1
     }
 
-    /// A message leaves, as the event that comes next; `number` is its number on its link.
+    /// Stores a sent message and returns its index. `number` identifies the message on its link, so
+    /// that its arrival can be matched.
     pub(crate) fn add_message(&mut self, number: u64, message: Message) -> usize {
         let position = self.messages.len();
         self.message_indexes
@@ -465,7 +477,7 @@ impl Record {
         position
     }
 
-    /// A message arrives, or is lost now.
+    /// Records a message's arrival or, if `lost` gives a reason, that it was dropped on arrival.
     pub(crate) fn record_arrival(
         &mut self,
         link: (MemberId, MemberId, u64),
@@ -485,7 +497,7 @@ impl Record {
         }
     }
 
-    /// An operation begins.
+    /// Records the start of a client operation, and returns the operation's index.
     pub(crate) fn begin_operation(
         &mut self,
         number: u64,
@@ -503,12 +515,12 @@ impl Record {
         position
     }
 
-    /// The operation with this number in the simulator.
+    /// Returns the index of the operation with this client and call number.
     pub(crate) fn operation(&self, client: EventLocation, number: u64) -> Option<usize> {
         self.operation_indexes.get(&(client, number)).copied()
     }
 
-    /// An operation stands in the log under this id.
+    /// Associates an operation with its request ID, which links it to its Raft entry.
     pub(crate) fn set_ticket(&mut self, client: EventLocation, number: u64, ticket: u64) {
         if let Some(position) = self.operation(client, number) {
             self.operations[position].ticket = Some(ticket);
@@ -516,7 +528,7 @@ impl Record {
         }
     }
 
-    /// The last event so far.
+    /// Returns the index of the most recent event.
     pub(crate) fn now(&self) -> EventIndex {
         self.events.len().saturating_sub(1)
     }

@@ -1,6 +1,7 @@
-//! Display text for the events that a world notes at a member.
+//! Display text for miscellaneous member events, such as restarts and checkpoints.
 //!
-//! The kind of a note is part of the trace hash, so it is a fixed key and is never shown itself.
+//! An event's `kind` string is part of the trace hash and must not change, so this module maps it
+//! to the text that users see.
 
 use quorate_core::types::MemberId;
 
@@ -10,7 +11,7 @@ use crate::labels::{fault_label, is_fault};
 /// Returns a description and optional details. An unknown kind is returned unchanged.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
     let plain = |text| (text, String::new());
-    // Tiers that do not know the detail pass 0.
+    // A simulator that does not track the detail passes 0, which is not shown.
     let with = |text, unit: &str| match detail {
         0 => plain(text),
         _ => (text, format!("{unit} {detail}").trim_start().to_owned()),

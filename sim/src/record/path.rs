@@ -1,4 +1,5 @@
-//! The path of one thing through a run: a request, an entry or a key, from the client to the disks and back.
+//! Traces a request, Raft entry or key through a recorded run, from the client to the disks and
+//! back.
 
 use std::collections::BTreeSet;
 
@@ -7,32 +8,33 @@ use quorate_core::types::MemberId;
 use super::{EventIndex, EventKind, EventLocation, Operation, Record};
 pub use crate::compat::record_path::*;
 
-/// Something whose path can be followed.
+/// An item that [`Record::path`] can trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PathSubject {
-    /// What a client asked for, by its place in [`Record::operations`].
+    /// A client operation, identified by its index in [`Record::operations`].
     Operation(usize),
-    /// An entry of the log: index and term.
+    /// A Raft entry, identified by its index and term.
     Entry(u64, u64),
-    /// A key.
+    /// A key in the store.
     Key(Vec<u8>),
 }
 
 impl Record {
-    /// The entry that a request became; the last one if it stands in the log several times.
+    /// Returns the (index, term) of the Raft entry that holds an operation's request. If several
+    /// entries do, returns the last.
     pub fn entry_of(&self, operation: &Operation) -> Option<(u64, u64)> {
         let id = operation.ticket?;
         let mut entries = self.entries.iter().rev();
         entries.find(|(_, entry)| entry.id == id).map(|(at, _)| *at)
     }
 
-    /// The terms in which there was an entry with this index.
+    /// Returns every term in which some member wrote an entry at `index`.
     pub fn terms_of(&self, index: u64) -> Vec<u64> {
         let entries = self.entries.range((index, 0)..=(index, u64::MAX));
         entries.map(|((_, term), _)| *term).collect()
     }
 
-    /// Everything that happened to it, in order.
+    /// Returns all events that involve `subject`, in chronological order.
     pub fn path(&self, subject: &PathSubject) -> Vec<EventIndex> {
         let mut steps = BTreeSet::new();
         match subject {
@@ -68,8 +70,8 @@ impl Record {
             .flatten()
     }
 
-    /// The messages that carry it, each write of it with its sync, and where it is first committed and applied on each
-    /// member that has it.
+    /// Returns the events that send, receive, write, sync, overwrite, commit or apply a Raft entry
+    /// on any member.
     fn entry_events(&self, index: u64, term: u64) -> BTreeSet<EventIndex> {
         let mut steps = BTreeSet::new();
         for (id, _) in &self.members {
@@ -88,7 +90,7 @@ impl Record {
                             steps.insert(event_index);
                         }
                         Some(_) if has_entry => {
-                            // Another entry takes its place.
+                            // An entry from another term overwrites the traced entry.
                             has_entry = false;
                             steps.insert(event_index);
                         }
@@ -118,7 +120,8 @@ impl Record {
         steps
     }
 
-    /// What clients asked of it, what they and watchers heard, and when it changed on which member.
+    /// Returns the requests, responses and watch events that mention `key`, and the events at which
+    /// it changed on any member.
     fn key_events(&self, key: &[u8]) -> BTreeSet<EventIndex> {
         let mut steps = BTreeSet::new();
         for (event_index, event) in self.events.iter().enumerate() {
@@ -145,7 +148,8 @@ impl Record {
         steps
     }
 
-    /// When a key changed on a member, and what it was from then on.
+    /// Returns each change of `key` on a member, as (event, new value). The value is `None` for a
+    /// deletion.
     pub fn changes_of_key(
         &self,
         member: MemberId,

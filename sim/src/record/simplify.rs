@@ -1,10 +1,10 @@
-//! What checkers have seen, as people read it: they print values as Rust does, with everything that is in them.
+//! Simplifies the `Debug` output in checker messages for human readers.
 
 use super::Record;
 
-/// Values that only say that something is not set.
+/// Suffixes of `Debug` fields that have a default value. Such fields are omitted.
 const UNSET: &[&str] = &[": None", ": false", ": []", ": b\"\"", ": \"\""];
-/// Types that say nothing beyond the number in them.
+/// Wrappers, such as newtypes, that are replaced by their inner value.
 const WRAPPERS: &[&str] = &[
     "Some(",
     "Index(",
@@ -14,11 +14,12 @@ const WRAPPERS: &[&str] = &[
     "LeaseId(",
     "MemberId(",
 ];
-/// Characters of a value.
+/// Maximum number of characters shown of a quoted value.
 const VALUE_MAX: usize = 40;
 
 impl Record {
-    /// Such a text with the names of members, without what is not set.
+    /// Simplifies `Debug` output in `text`: removes unset fields and newtype wrappers, truncates
+    /// long strings, and replaces member IDs with names.
     pub fn simplify(&self, text: &str) -> String {
         let mut text = without_unset(text);
         for wrapper in WRAPPERS {
@@ -35,7 +36,7 @@ impl Record {
 
 fn without_unset(text: &str) -> String {
     let fields = text.split(", ").filter_map(|field| {
-        // The last field of a value is followed by its end.
+        // A struct's last field is followed by closing brackets, which must be kept.
         let name = field.trim_end_matches([' ', '}', ')', ']']);
         let (name, end) = match UNSET
             .iter()
@@ -84,7 +85,7 @@ fn without_wrapper(text: &str, wrapper: &str) -> String {
     simplified + rest
 }
 
-/// Bytes are texts here, and long ones are cut.
+/// Removes the `b` prefix from byte strings, and truncates quoted values to `VALUE_MAX` characters.
 fn with_short_values(text: &str) -> String {
     let mut simplified = String::new();
     let mut is_value = false;

@@ -1,6 +1,7 @@
-//! Requests, answers and entries in a few words, and the keys that they speak of.
+//! One-line summaries of requests, responses and Raft entries, with the keys that they touch.
 //!
-//! What users chose (keys, values) stays as it is, but for bytes that are no text.
+//! Keys and values are shown verbatim, except that invalid UTF-8 is replaced and large values are
+//! truncated.
 
 use std::fmt;
 
@@ -16,20 +17,21 @@ use super::Entry;
 pub(crate) use super::notes::note;
 pub use crate::compat::record_summary::*;
 
-/// Values are shown up to this length.
+/// Maximum number of characters shown of a key or value.
 const CHARACTERS_MAX: usize = 32;
 
-/// A key, or a range of keys in etcd's way.
+/// A single key or a key range, using etcd's `key` and `range_end` convention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     /// The first key.
     pub first: Vec<u8>,
-    /// The end of the range; empty for a single key, a zero byte for all that follow.
+    /// The exclusive end of the range. Empty means a single key, and a zero byte means all keys
+    /// from `first` onward.
     pub end: Vec<u8>,
 }
 
 impl KeyRange {
-    /// A key, or a range of them.
+    /// Creates a range from etcd's `key` and `range_end`.
     pub fn new(first: &[u8], end: &[u8]) -> Self {
         Self {
             first: first.to_vec(),
@@ -37,7 +39,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether a key lies in it.
+    /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         crate::model::in_range(&self.first, &self.end, key)
     }
@@ -55,16 +57,16 @@ impl fmt::Display for KeyRange {
     }
 }
 
-/// Something in words, with its keys.
+/// A short description of a request or response, with the keys that it touches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// The words.
+    /// The human-readable description.
     pub text: String,
-    /// The keys.
+    /// The keys and key ranges involved.
     pub keys: Vec<KeyRange>,
 }
 
-/// Bytes of a user, not longer than they are worth.
+/// Converts a key or value to text. Long text is truncated and followed by its size in bytes.
 pub fn truncate(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     match text.char_indices().nth(CHARACTERS_MAX) {
@@ -73,7 +75,7 @@ pub fn truncate(bytes: &[u8]) -> String {
     }
 }
 
-/// An entry of the log.
+/// Summarizes a Raft log entry.
 pub fn entry(entry: &raftpb::Entry) -> Entry {
     let data = entry.data.clone().unwrap_or_default();
     let without_request = |text: String| Entry {
@@ -111,7 +113,7 @@ fn members_change(change: &ConfChange) -> String {
     format!("{label} {:x}", change.node_id)
 }
 
-/// What goes through the log.
+/// Summarizes a request that is proposed through Raft.
 pub fn proposal(request: &pb::InternalRaftRequest) -> Summary {
     if let Some(it) = &request.put {
         return put(it);
@@ -138,7 +140,8 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Summary {
             name.unwrap_or_default()
         )
     } else {
-        // The message type of the one field that is set, such as `AuthUserAdd`.
+        // For other requests, use the message type of the one field that is set, such as
+        // `AuthUserAdd`.
         let all = format!("{request:?}");
         let mut set = all.split("Some(").skip(1);
         let set = set.find(|it| !it.starts_with("RequestHeader"));
@@ -152,7 +155,7 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Summary {
     }
 }
 
-/// A put.
+/// Summarizes a put request.
 pub fn put(put: &pb::PutRequest) -> Summary {
     let lease = match put.lease {
         0 => String::new(),
@@ -174,7 +177,7 @@ fn delete(delete: &pb::DeleteRangeRequest) -> Summary {
     }
 }
 
-/// A read.
+/// Summarizes a range request.
 pub fn range(range: &pb::RangeRequest) -> Summary {
     let span = KeyRange::new(&range.key, &range.range_end);
     let at = match range.revision {
@@ -191,7 +194,7 @@ pub fn range(range: &pb::RangeRequest) -> Summary {
     }
 }
 
-/// A transaction.
+/// Summarizes a transaction, including its comparisons and both branches.
 pub fn txn(txn: &pb::TxnRequest) -> Summary {
     let mut keys = Vec::new();
     let conditions = txn.compare.iter().map(|it| {
@@ -250,7 +253,7 @@ fn condition(compare: &pb::Compare) -> String {
     format!("{label}{span} {relation} {operand}")
 }
 
-/// What a client or a member hears of a request.
+/// Summarizes a node's response to a request.
 pub fn response(response: &Response) -> String {
     let at = |header: &Option<pb::ResponseHeader>| {
         let revision = header.as_ref().map_or(0, |header| header.revision);
@@ -312,7 +315,7 @@ fn txn_response(response: &pb::TxnResponse) -> String {
     format!("`{branch}` branch at revision {revision}{reads}")
 }
 
-/// What a read has found.
+/// Summarizes a range response, listing at most four keys.
 pub fn range_response(response: &pb::RangeResponse) -> String {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     let pairs = response.kvs.iter().take(4).map(|kv| {
@@ -334,7 +337,7 @@ pub fn range_response(response: &pb::RangeResponse) -> String {
     }
 }
 
-/// What a watcher is told.
+/// Summarizes a watch response, listing at most four events.
 pub fn watch(response: &pb::WatchResponse) -> Summary {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     let text = if response.canceled {

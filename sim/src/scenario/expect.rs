@@ -1,8 +1,8 @@
-//! What a scenario expects of all its seeds together: `[expect]`.
+//! Coverage requirements of a scenario (`[expect]`), evaluated over all of its seeds together.
 //!
-//! Every property is checked in every run, and one that does not hold fails its seed whatever a scenario says. What is
-//! expected here is that something was compared and that something happened: a scenario that hunts a bug of watches
-//! over a compaction proves nothing if there never was a compaction.
+//! Every run checks every property, and a violation fails the seed regardless of the scenario.
+//! These requirements only guard against vacuous passes: a scenario that tests watches across a
+//! compaction proves nothing if no compaction occurred.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,24 @@ use super::table::Table;
 use crate::check::{Facts, PROPERTIES};
 use crate::points::POINTS;
 
-/// What must have been compared and must have happened.
+/// The properties, coverage points and faults that a scenario's seeds must exercise.
 #[derive(Clone, Debug, Default)]
 pub struct Expectations {
-    /// Checkers that must have compared something, as they were written: names, or beginnings of names with a `*`.
+    /// Properties that must be checked at least once, as written in the file: property IDs, or
+    /// prefixes followed by `*`.
     pub pass: Vec<String>,
-    /// Points that must have been reached.
+    /// Coverage points that at least one seed must reach.
     pub sometimes: Vec<&'static str>,
-    /// Kinds of faults that must have been injected.
+    /// Fault kinds that at least one seed must inject.
     pub faults: Vec<&'static str>,
 }
 
-/// What the seeds of a scenario came to.
+/// The coverage that a scenario's seeds reached together.
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedCoverage<'a> {
-    /// Facts compared.
+    /// How many times each property was checked.
     pub facts: &'a Facts,
-    /// What happened, by kind.
+    /// How many times each fault kind and coverage point occurred.
     pub counts: &'a BTreeMap<&'static str, u64>,
 }
 
@@ -72,7 +73,7 @@ impl Expectations {
         Ok(expectations)
     }
 
-    /// What was expected and is not so.
+    /// Returns one message for each requirement that was not met.
     pub fn unmet(&self, observed: &ObservedCoverage<'_>) -> Vec<String> {
         let facts: BTreeMap<_, _> = observed.facts.iter().collect();
         let count = |kind: &str| observed.counts.get(kind).copied().unwrap_or_default();
@@ -98,7 +99,7 @@ impl Expectations {
     }
 }
 
-/// The checkers that a pattern names.
+/// Returns the property IDs that match `pattern`, which is an ID or a prefix followed by `*`.
 fn matching_properties(pattern: &str) -> impl Iterator<Item = &'static str> {
     let names = PROPERTIES.iter().map(|(name, _)| *name);
     names.filter(move |name| match pattern.strip_suffix('*') {

@@ -1,4 +1,4 @@
-//! The faults of a scenario as they are written: `[[fault]]`.
+//! Parses the `[[fault]]` tables of a scenario.
 
 use super::sampler::Choice;
 use super::source::ScenarioError;
@@ -11,8 +11,8 @@ use crate::units::{Number, Unit};
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
 
-/// A fault, some of whose numbers are still to be drawn. Faults that it speaks of are numbered by their place in the
-/// file; they come before it.
+/// A parsed fault whose random values are not yet sampled. It refers to earlier faults by their
+/// index in the file.
 #[derive(Clone, Debug)]
 pub(super) struct FaultSpec {
     pub(super) id: String,
@@ -47,19 +47,20 @@ pub(super) enum Start {
 
 #[derive(Clone, Debug)]
 pub(super) enum Until {
-    /// The end of the safety phase.
+    /// The fault lasts until the end of the safety phase.
     End,
-    /// So long after its beginning.
+    /// The fault lasts for this duration.
     For(Number),
-    /// At this time of the run.
+    /// The fault ends at this time, measured from the start of the run.
     At(Number),
     When(Predicate, Option<Number>),
 }
 
-/// What the faults of a scenario are read against.
+/// The parts of a scenario that are needed to validate a fault.
 pub(super) struct FaultContext<'a> {
     pub(super) names: Names<'a>,
-    /// The longest safety phase.
+    /// Maximum length of the safety phase over all seeds. A fault must be able to start before
+    /// then.
     pub(super) safety_ns: i64,
 }
 
@@ -97,7 +98,7 @@ impl FaultSpec {
         };
         let node = read_node(&mut table, kind_spec, &context.names)?;
         let from = read_from(&mut table, context)?;
-        // Its end may depend on the members that it hit.
+        // A fault's end condition may refer to its own target, so add its ID to the known names.
         let mut faults = context.names.faults.to_vec();
         faults.push(id.clone());
         let names = Names {
@@ -141,7 +142,7 @@ impl FaultSpec {
         })
     }
 
-    /// The kind of fault, as it is counted when it is injected.
+    /// Returns the name of the fault kind, under which injections are counted.
     pub(super) fn kind_name(&self) -> &'static str {
         self.kind_spec.name
     }
@@ -266,7 +267,7 @@ fn read_node(
     Ok(node.unwrap_or(Choice(vec![Target::Any])))
 }
 
-/// `{ when = "..", at_most = ".." }`
+/// Parses a conditional trigger: `{ when = "..", at_most = ".." }`.
 fn read_when(
     value: Value<'_>,
     names: &Names<'_>,
@@ -309,7 +310,7 @@ fn read_until(
     from: &Start,
 ) -> Result<Until, ScenarioError> {
     if !kind_spec.duration.is_configurable() {
-        return Ok(Until::End); // Its keys are unknown then.
+        return Ok(Until::End); // `for` and `until` stay unread, so they are rejected as unknown keys.
     }
     let mut found = Vec::new();
     if let Some(value) = table.take("for") {

@@ -1,4 +1,4 @@
-//! Scenario files: one by its path or name, all of a directory.
+//! Finds and loads scenario files by path, name or directory.
 
 use std::fs;
 use std::io;
@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use super::{Scenario, ScenarioError};
 
-/// Where scenarios are when only their names are given.
+/// Directory that is searched when a scenario is given by name only.
 const DIRECTORY: &str = "scenarios";
 
-/// Reads the scenarios of a path: a file, all files of a directory in the order of their names, or the name of a file
-/// in `scenarios/`.
+/// Loads the scenarios at `path`, which is a file, a directory or the name of a scenario in
+/// `scenarios/`. A directory's files are loaded in name order.
 pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
     let as_path = Path::new(path);
     if as_path.is_dir() {
@@ -32,7 +32,7 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
     Ok(vec![read(as_path)?])
 }
 
-/// Reads a file.
+/// Loads one scenario file, and checks that its `name` matches the file name.
 pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
     let file = path.display().to_string();
     let text = fs::read_to_string(path).map_err(|error| {

@@ -1,4 +1,4 @@
-//! The load of a scenario: `[[load]]`.
+//! Parses the `[[load]]` tables of a scenario, which define its workload.
 
 use super::sampler::{Choice, Sampler};
 use super::source::ScenarioError;
@@ -8,7 +8,7 @@ use crate::units::{Number, Unit};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A group of clients, some of whose numbers are still to be drawn.
+/// A parsed group of clients whose random values are not yet sampled.
 #[derive(Clone, Debug)]
 pub(super) struct LoadSpec {
     work: Work,
@@ -17,16 +17,16 @@ pub(super) struct LoadSpec {
     value_bytes: Number,
     pace: Pace,
     target: Choice<Target>,
-    /// What its kind of work adds, by key.
+    /// Values of the keys that are specific to this workload kind.
     extra: Vec<(&'static str, Number)>,
     start: Option<WatchStart>,
 }
 
 #[derive(Clone, Debug)]
 enum Pace {
-    /// Operations of the whole group in a second.
+    /// Operations per second for the whole group.
     Rate(Number),
-    /// Nanoseconds between two operations of a client.
+    /// Think time between a client's operations, in nanoseconds.
     Pause(Number),
 }
 
@@ -38,7 +38,7 @@ pub(super) const TARGETS: &[(&str, Target)] = &[
 ];
 const TTL: Unit = Unit::Seconds(1, 3600);
 
-/// What each kind of work adds to the keys of `[[load]]`.
+/// Returns the `[[load]]` keys that are specific to a workload kind, with their units.
 pub(super) fn extra_keys(work: &Work) -> &'static [(&'static str, Unit)] {
     match work {
         Work::Mixed { .. } => &[
@@ -99,7 +99,7 @@ impl LoadSpec {
         })
     }
 
-    /// The group of a seed.
+    /// Samples the client group for one seed. `name` is the prefix of its random streams.
     pub(super) fn group(&self, sampler: Sampler, name: &str) -> Group {
         let sample = |key: &str, number: &Number| sampler.number(&format!("{name}.{key}"), number);
         let mut work = self.work.clone();
@@ -130,7 +130,7 @@ impl LoadSpec {
 fn read_pace(table: &mut Table<'_>, is_watch: bool) -> Result<Pace, ScenarioError> {
     let pause = table.number("pause", Unit::Duration(1))?;
     if is_watch {
-        // How fast a watcher reads is up to what there is to read.
+        // Watchers accept no `rate`, because their throughput depends on the available events.
         return Ok(Pace::Pause(pause.unwrap_or(Number::Fixed(SECOND / 100))));
     }
     let rate = table.number("rate", Unit::Count(1, 100_000))?;
@@ -192,7 +192,7 @@ fn set(work: &mut Work, key: &str, number: u64) {
         }
         Work::Watch(watch) => set_watch(watch, key, number),
         Work::Compaction { behind_max } => *behind_max = number,
-        _ => unreachable!("{key} is read for kinds that have it"),
+        _ => unreachable!("{key} is only parsed for workload kinds that support it"),
     }
 }
 

@@ -1,11 +1,13 @@
-//! Scenarios: files that say what a cluster has to go through, and what must hold and happen on the way.
+//! Parser for scenario files, which describe a simulated cluster, its workload, its faults and the
+//! required coverage.
 //!
-//! A scenario and a seed make the options of a run, as a pure function: whatever a file leaves open (`[first, last]`,
-//! `{ one_of = [..] }`, a share `p` of the seeds) is drawn from the seed. Reading is strict: what is not known, does not
-//! fit or cannot be is an error that names file, line and column. The format is described in `scenarios/README.md`.
+//! A run's options are a pure function of the scenario and the seed. The seed resolves every open
+//! choice: `[first, last]`, `{ one_of = [..] }` and a fault's probability `p`. Parsing is strict:
+//! an unknown key, an invalid value or an impossible combination is an error with a file, line and
+//! column. `scenarios/README.md` describes the format.
 //!
 //! ```text
-//!   text ─► TOML with places ─► table.rs: strict tables ─► settings, load, faults, expectations ─► + seed ─► Options
+//!   text ─► TOML with spans ─► strict tables ─► settings, load, faults ─► + seed ─► Options
 //! ```
 
 mod expect;
@@ -45,25 +47,25 @@ pub use source::ScenarioError;
 pub use when::condition;
 pub use write::write;
 
-/// The version of the format that this reads.
+/// The only supported version of the scenario format.
 const FORMAT: i64 = 1;
 
-/// A scenario that makes sense.
+/// A parsed and validated scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Its name, which is that of its file.
+    /// The scenario's name, which equals its file name without `.toml`.
     pub name: String,
-    /// The file that it was read from, as the user named it.
+    /// The path of the scenario file, as the user gave it.
     pub file: String,
-    /// What its first comment says: what it hunts.
+    /// The file's opening comment, which describes what the scenario tests.
     pub about: String,
-    /// Why the simulation cannot run it, if it cannot.
+    /// The reason that `cargo sim` must skip this scenario, if any.
     pub skipped_in_simulation: Option<String>,
-    /// Why the shell tier cannot run it, if it cannot.
+    /// The reason that `cargo sim-shell` must skip this scenario, if any.
     pub skipped_in_shell: Option<String>,
-    /// The seed that it is run with if nothing else is said.
+    /// The seed to run unless the command line specifies seeds.
     pub seed: Option<u64>,
-    /// What must hold and happen over its seeds.
+    /// The coverage that the scenario's seeds must reach together.
     pub expectations: Expectations,
     random_sources: RandomSources,
     settings: Settings,
@@ -72,17 +74,17 @@ pub struct Scenario {
     swarm: Option<SwarmSpec>,
 }
 
-/// What a seed makes of a scenario.
+/// A scenario with all of its random choices resolved for one seed.
 #[derive(Clone, Debug)]
 pub struct ResolvedScenario {
     /// The options of the run.
     pub options: Options,
-    /// Faults that this seed does without.
+    /// IDs of the scenario's faults that this seed omits.
     pub absent: Vec<String>,
 }
 
 impl Scenario {
-    /// Reads a scenario. `file` is what errors call it.
+    /// Parses and validates a scenario. `file` is the name to use in error messages.
     pub fn parse(file: &str, text: &str) -> Result<Self, ScenarioError> {
         let source = Source { file, text };
         let parsed = DeTable::parse(text).map_err(|error| {
@@ -147,7 +149,7 @@ impl Scenario {
         })
     }
 
-    /// The run of a seed.
+    /// Returns the complete inputs of the run for `seed`.
     pub fn case(&self, seed: u64) -> Case {
         Case {
             seed,
@@ -157,12 +159,12 @@ impl Scenario {
         }
     }
 
-    /// The options of a seed.
+    /// Returns the run options for `seed`.
     pub fn options(&self, seed: u64) -> Options {
         self.concrete(seed).options
     }
 
-    /// What a seed makes of it.
+    /// Resolves the scenario's random choices for `seed`.
     pub fn concrete(&self, seed: u64) -> ResolvedScenario {
         let sampler = Sampler::new(seed);
         let mut options = self.settings.options(seed, sampler);
@@ -186,7 +188,7 @@ fn read_seed(value: Value<'_>) -> Result<u64, ScenarioError> {
     }
 }
 
-/// What is left to chance: nothing but what is listed.
+/// Parses the `chance` list. Only the listed components behave randomly.
 fn read_random_sources(value: Value<'_>) -> Result<RandomSources, ScenarioError> {
     let names: Vec<_> = SOURCES.iter().map(|(name, _)| (*name, *name)).collect();
     let listed = value.array("an array such as [\"clients\", \"network\"]")?;
@@ -219,7 +221,7 @@ fn read_faults(
     Ok(faults)
 }
 
-/// The comment that a file begins with, as one line.
+/// Returns the file's opening comment, joined into one line.
 fn first_comment(text: &str) -> String {
     let lines = text.lines().map_while(|line| line.strip_prefix('#'));
     lines.map(str::trim).collect::<Vec<_>>().join(" ")

@@ -1,4 +1,4 @@
-//! The plan that a seed makes of the faults of a scenario.
+//! Resolves a scenario's faults into the concrete fault plan for one seed.
 
 use super::fault::{FaultSpec, ShapeSpec, Start, Until};
 use super::sampler::Sampler;
@@ -13,10 +13,10 @@ use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
-/// What waits for something without a limit waits as long as a run can be.
+/// Timeout of a conditional trigger that has no `at_most`. No run lasts longer than this.
 pub(super) const FOREVER_NS: i64 = 30 * 24 * 3600 * SECOND;
 
-/// Random faults besides those of the list.
+/// The `[swarm]` table: random faults that are added to the listed ones.
 #[derive(Clone, Debug)]
 pub(super) struct SwarmSpec {
     pub(super) kinds: Vec<&'static str>,
@@ -58,14 +58,16 @@ impl SwarmSpec {
     }
 }
 
-/// The plan of a seed, and the ids of the faults that are not in it: by their `p`, or since they speak of one that is not.
+/// Returns the fault plan for one seed, and the IDs of the omitted faults. A fault is omitted by
+/// its probability `p`, or because it refers to an omitted fault.
 pub(super) fn plan(
     faults: &[FaultSpec],
     sampler: Sampler,
     safety_ns: u64,
 ) -> (Vec<Fault>, Vec<String>) {
     let (mut plan, mut absent) = (Vec::new(), Vec::new());
-    // Where each fault of the file is in the plan.
+    // For each fault in the file, the plan index of its first occurrence, or `None` if it is
+    // omitted.
     let mut plan_indexes = Vec::new();
     for spec in faults {
         let name = format!("fault.{}", spec.id);
@@ -88,7 +90,8 @@ pub(super) fn plan(
 }
 
 impl FaultSpec {
-    /// Adds it to a plan, as often as it happens. `None` if it speaks of a fault that is not in the plan.
+    /// Appends each repetition of this fault to `plan`. Returns `None` if the fault refers to an
+    /// omitted fault.
     fn add(
         &self,
         sampler: Sampler,
@@ -107,7 +110,8 @@ impl FaultSpec {
             };
             let previous = (round > 0).then(|| plan.len() + added.len() - 1);
             let from = self.from(sampler, &name, plan_indexes, previous, shift_ns)?;
-            // Its end may speak of itself, by the number after those before it.
+            // The end condition may refer to this fault itself, whose index follows those of the
+            // earlier faults.
             let own = Some(plan.len() + added.len());
             let with_own: Vec<_> = plan_indexes.iter().copied().chain([own]).collect();
             let until = self.until(sampler, &name, &with_own, &from, safety_ns)?;
@@ -146,7 +150,7 @@ impl FaultSpec {
     ) -> Option<Trigger> {
         let name = format!("{name}.from");
         Some(match &self.from {
-            // The first round draws the time; the others follow it.
+            // Only the first repetition samples a start time. Later repetitions are offset from it.
             Start::At(at) if previous.is_none() => Trigger::At(sampler.number(&name, at) as u64),
             Start::At(at) => {
                 let first = sampler.number(&format!("fault.{}.from", self.id), at);
@@ -190,7 +194,7 @@ impl FaultSpec {
     }
 }
 
-/// What a scenario says of a fault, for one seed.
+/// Supplies a fault's parameters, sampled for one seed.
 struct SampledFault<'a> {
     spec: &'a FaultSpec,
     sampler: Sampler,
@@ -201,7 +205,7 @@ impl ScenarioValues for SampledFault<'_> {
     fn number(&self, key: &str) -> i64 {
         let mut numbers = self.spec.numbers.iter();
         let found = numbers.find(|(known, _)| *known == key);
-        let (_, number) = found.expect("the row has it");
+        let (_, number) = found.expect("every parameter of the fault kind was parsed");
         let Self { sampler, name, .. } = self;
         sampler.number(&format!("{name}.{key}"), number)
     }
@@ -266,7 +270,8 @@ fn has_ended(fault: usize) -> Comparison {
     }
 }
 
-/// A condition whose faults are numbered by their place in the plan.
+/// Converts the fault references in `predicate` from file indexes to plan indexes. Returns `None`
+/// if a referenced fault is omitted.
 fn remap_faults(predicate: &Predicate, plan_indexes: &[Option<usize>]) -> Option<Predicate> {
     let remap = |term: Term| {
         let variable = match term.shown {

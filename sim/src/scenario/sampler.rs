@@ -1,16 +1,16 @@
-//! What a scenario leaves to the seed.
+//! Samples a scenario's ranges and `one_of` lists from the seed.
 //!
-//! Each draw has a stream of its own, named by what it is for (`network.loss`, `fault.cut.from`): a change in one line of
-//! a scenario leaves what is drawn for the others as it is.
+//! Each value has its own random stream, named after its key (`network.loss`, `fault.cut.from`).
+//! Editing one line of a scenario therefore does not change the values sampled for the others.
 
 use crate::random::{Purpose, Stream};
 use crate::units::Number;
 
-/// Something that is fixed or drawn from a list.
+/// A non-empty list of alternatives for the seed to choose from. A fixed value has one element.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Choice<T>(pub(super) Vec<T>);
 
-/// The draws of a seed.
+/// Samples named scenario values for one seed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sampler {
     seed: u64,
@@ -21,7 +21,7 @@ impl Sampler {
         Self { seed }
     }
 
-    /// The stream of this name.
+    /// Returns the random stream for `name`, keyed by the name's FNV-1a hash.
     pub(super) fn stream(self, name: &str) -> Stream {
         let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)

@@ -1,8 +1,9 @@
-//! What a scenario says of the cluster and of the world around it: `[cluster]`, `[storage]`, `[disk]`, `[network]`,
-//! `[comparisons]`, `[clocks]`, `[time]`.
+//! Parses and writes a scenario's cluster and environment settings: `[cluster]`, `[storage]`,
+//! `[disk]`, `[network]`, `[comparisons]`, `[clocks]` and `[time]`.
 //!
-//! What it leaves out has a fixed value (`base = "steady"`, in which nothing goes wrong by itself) or the value that the
-//! seed would have without a scenario (`base = "swarm"`). The members' thresholds are always drawn unless they are given.
+//! An omitted setting has a fixed, fault-free default with `base = "steady"`. With
+//! `base = "swarm"`, it has the random value that the seed would choose without a scenario. Omitted
+//! storage thresholds are random with both of these bases.
 
 use std::time::Duration;
 
@@ -20,18 +21,20 @@ use crate::units::{Number, Unit};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// Where values come from that a scenario leaves out.
+/// The source of default values for settings that a scenario omits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Base {
-    /// Three members, a good network, good disks and good clocks.
+    /// Three members, with a reliable network, disks and clocks.
     Steady,
-    /// The same, and the members' thresholds are fixed, too: so large that nothing is split, written or thrown away early.
+    /// Like `Steady`, but with fixed storage thresholds that are too high to trigger message
+    /// splitting, checkpoints or log cache eviction.
     Plain,
-    /// What the seed has without a scenario, but for faults and load.
+    /// The random settings that the seed chooses without a scenario, excluding its faults and
+    /// workload.
     Swarm,
 }
 
-/// The settings of a scenario: what it says, by table and key.
+/// The settings that a scenario specifies, by key. Keys are unique across tables.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     base: Base,
@@ -39,7 +42,7 @@ pub(super) struct Settings {
     flags: Vec<(&'static str, Choice<bool>)>,
 }
 
-/// Each table with its numbers.
+/// The numeric keys of each settings table, with their units.
 const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
     (
         "cluster",
@@ -101,7 +104,7 @@ const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
         ],
     ),
 ];
-/// Each table with its flags.
+/// The boolean keys of each settings table.
 const FLAGS: &[(&str, &[&str])] = &[
     ("cluster", &["pre_vote"]),
     ("storage", &["prepares_segments"]),
@@ -145,7 +148,7 @@ impl Settings {
             .map(|(_, number)| number)
     }
 
-    /// The least number of members of any run.
+    /// Returns the smallest cluster size that any seed can choose.
     pub(super) fn min_members(&self) -> u64 {
         match (self.number("members"), self.base) {
             (Some(number), _) => number.min() as u64,
@@ -154,7 +157,7 @@ impl Settings {
         }
     }
 
-    /// The longest time that load and faults can take.
+    /// Returns an upper bound on the safety phase, during which the workload and faults run.
     pub(super) fn max_safety_ns(&self) -> i64 {
         match (self.number("safety"), self.base) {
             (Some(number), _) => number.max(),
@@ -163,7 +166,7 @@ impl Settings {
         }
     }
 
-    /// What leaders do by themselves.
+    /// Returns the automatic membership management policies for one seed.
     pub(super) fn policies(&self, sampler: Sampler) -> Policies {
         let after = |key| {
             let number = self.number(key).map(|number| sampler.number(key, number));
@@ -176,7 +179,7 @@ impl Settings {
         }
     }
 
-    /// The options of a seed, without load and faults.
+    /// Returns the run options for one seed, without a workload or faults.
     pub(super) fn options(&self, seed: u64, sampler: Sampler) -> Options {
         let mut options = Options::sample_without_faults(seed);
         options.load = Load::of(Vec::new());
@@ -212,7 +215,7 @@ impl Settings {
 
 const STEADY_SAFETY_NS: u64 = 10 * SECOND;
 
-/// A cluster and a world in which nothing goes wrong by itself.
+/// Applies the `steady` defaults: three members in an environment without random faults.
 fn steady(options: &mut Options) {
     options.members = 3;
     options.tick = Duration::from_millis(50);
@@ -244,7 +247,7 @@ fn steady(options: &mut Options) {
     options.comparisons = ComparisonOptions::NEVER;
 }
 
-/// A steady cluster with thresholds that are never reached.
+/// Returns the `plain` defaults: the `steady` settings, with storage thresholds too high to reach.
 pub(crate) fn plain() -> Options {
     let mut options = Options::sample_without_faults(0);
     options.load = Load::of(Vec::new());
@@ -261,12 +264,13 @@ pub(crate) fn plain() -> Options {
     options
 }
 
-/// How long requests wait if nothing is said.
+/// Returns the request timeout to use when a scenario sets none.
 fn default_request_timeout(options: &Options) -> Duration {
     Duration::from_secs(2) + 2 * options.election()
 }
 
-/// The tables of settings that make these options and policies, with `base = "plain"`.
+/// Formats `options` and `policies` as settings tables, omitting values that equal the
+/// `base = "plain"` defaults.
 pub(super) fn write(options: &Options, policies: &Policies) -> String {
     let plain = plain();
     let mut text = String::new();
@@ -292,7 +296,8 @@ pub(super) fn write(options: &Options, policies: &Policies) -> String {
     text
 }
 
-/// After how long leaders do something by themselves, if they do.
+/// Returns the delay in nanoseconds of the automatic membership policy named `key`, or `None` if
+/// `key` names no enabled policy.
 fn policy(policies: &Policies, key: &str) -> Option<u64> {
     let after = match key {
         "promote_learners_after" => policies.promote_learners_after,
@@ -315,7 +320,8 @@ fn flag(options: &Options, key: &str) -> bool {
     }
 }
 
-/// What [`set_number`] has set; nothing where there is no limit.
+/// Returns the value of a numeric setting; the inverse of [`set_number`]. Returns `None` if the
+/// setting needs no key, for example because it is unlimited.
 fn number(options: &Options, key: &str) -> Option<u64> {
     let Options {
         storage,
@@ -333,7 +339,7 @@ fn number(options: &Options, key: &str) -> Option<u64> {
             let is_default = options.request_timeout == default_request_timeout(options);
             return (!is_default).then(|| nanos(options.request_timeout));
         }
-        // No options of the world: see [`policy`].
+        // These keys belong to `Policies` rather than `Options`; see [`policy`].
         "promote_learners_after" | "replace_members_after" | "leave_slow_disk_after" => {
             return None;
         }
@@ -361,7 +367,7 @@ fn number(options: &Options, key: &str) -> Option<u64> {
         "deviation" => options.clocks.rate_ppm,
         "safety" => options.safety_ns,
         "restart" => options.restart_ns,
-        other => unreachable!("{other} is in no table"),
+        other => unreachable!("{other} is not a settings key"),
     })
 }
 
@@ -377,7 +383,7 @@ fn set_number(options: &mut Options, key: &str, number: u64) {
         "members" => options.members = number,
         "tick" => options.tick = duration,
         "election_ticks" => options.election_ticks = number as u32,
-        "request_timeout" => {} // What is left out depends on the election timeout.
+        "request_timeout" => {} // Set last, because its default depends on the election timeout.
         "promote_learners_after" | "replace_members_after" | "leave_slow_disk_after" => {} // See `policies`.
         "checkpoint_bytes" => storage.checkpoint_bytes_min = number,
         "log_memory_bytes" => storage.log_bytes_in_memory_max = number as usize,
@@ -401,6 +407,6 @@ fn set_number(options: &mut Options, key: &str, number: u64) {
         "deviation" => options.clocks.rate_ppm = number,
         "safety" => options.safety_ns = number,
         "restart" => options.restart_ns = number,
-        other => unreachable!("{other} is in no table"),
+        other => unreachable!("{other} is not a settings key"),
     }
 }

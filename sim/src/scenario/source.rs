@@ -1,34 +1,34 @@
-//! The text of a scenario, and where in it something is wrong.
+//! Scenario errors with source locations, displayed with an underlined excerpt.
 
 use std::fmt;
 use std::ops::Range;
 
-/// The text of a file, under the name that errors give it.
+/// The text of a scenario file, and the file name to show in errors.
 #[derive(Debug)]
 pub(super) struct Source<'s> {
     pub(super) file: &'s str,
     pub(super) text: &'s str,
 }
 
-/// What is wrong with a scenario file, and where.
+/// An error in a scenario file, with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScenarioError {
-    /// The file.
+    /// The name of the scenario file.
     pub file: String,
-    /// The line, from 1.
+    /// One-based line number.
     pub line: usize,
-    /// The column, from 1, in characters.
+    /// One-based column number, in characters.
     pub column: usize,
-    /// What was found, and what was expected.
+    /// A description of the error, usually stating the value found and the value expected.
     pub message: String,
-    /// The line's text, and how many characters of it are meant.
+    /// The text of the offending line, and the number of characters to underline.
     excerpt: Option<(String, usize)>,
 }
 
 impl std::error::Error for ScenarioError {}
 
 impl ScenarioError {
-    /// An error that concerns a file as a whole.
+    /// Creates an error that concerns a whole file rather than a position in it.
     pub fn for_file(file: &str, message: impl Into<String>) -> Self {
         Self {
             file: file.to_owned(),
@@ -41,7 +41,7 @@ impl ScenarioError {
 }
 
 impl Source<'_> {
-    /// An error at a place of the text.
+    /// Creates an error for the byte range `span` of the text.
     pub(super) fn error(&self, span: Range<usize>, message: impl Into<String>) -> ScenarioError {
         let start = span.start.min(self.text.len());
         let line_start = self.text[..start].rfind('\n').map_or(0, |end| end + 1);

@@ -1,5 +1,5 @@
-//! Strict reading of TOML: each key is asked for by name, what was not asked for is an error, and every value knows
-//! where it stands.
+//! Strict TOML reader. Callers request each key by name, any key left over is an error, and every
+//! value keeps its source span for error messages.
 
 use std::ops::Range;
 
@@ -10,19 +10,19 @@ use super::sampler::Choice;
 use super::source::{ScenarioError, Source};
 use crate::units::{Number, Unit};
 
-/// A table whose keys are taken one by one.
+/// A TOML table that tracks which keys have been requested, in order to reject unknown keys.
 pub(super) struct Table<'s> {
     source: &'s Source<'s>,
-    /// What errors call it: `[network]`, `[[fault]]`.
+    /// The table's name in error messages, such as `[network]` or `[[fault]]`.
     title: String,
     span: Range<usize>,
-    /// Its entries in the order of the text.
+    /// The table's (key, key span, value) entries, in source order.
     entries: Vec<(&'s str, Range<usize>, &'s Spanned<DeValue<'s>>)>,
-    /// The keys that were asked for.
+    /// The keys requested so far. `finish` rejects all others.
     known_keys: Vec<&'static str>,
 }
 
-/// A value and its place.
+/// A TOML value with its source location.
 #[derive(Clone, Copy)]
 pub(super) struct Value<'s> {
     source: &'s Source<'s>,
@@ -50,7 +50,7 @@ impl<'s> Table<'s> {
         }
     }
 
-    /// The value of a key, if it is there.
+    /// Marks `key` as known and returns its value, if present.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Value<'s>> {
         if !self.known_keys.contains(&key) {
             self.known_keys.push(key);
@@ -62,7 +62,7 @@ impl<'s> Table<'s> {
         })
     }
 
-    /// The value of a key that must be there.
+    /// Returns the value of a required key, or an error that describes the `expected` value.
     pub(super) fn require(
         &mut self,
         key: &'static str,
@@ -77,12 +77,12 @@ impl<'s> Table<'s> {
         })
     }
 
-    /// An error about the table as a whole.
+    /// Creates an error that points at the whole table.
     pub(super) fn error(&self, message: impl Into<String>) -> ScenarioError {
         self.source.error(self.span.clone(), message)
     }
 
-    /// Fails if there is a key that was not asked for.
+    /// Returns an error if the table has a key that was never requested.
     pub(super) fn finish(self) -> Result<(), ScenarioError> {
         let unknown = self
             .entries
@@ -100,7 +100,7 @@ impl<'s> Table<'s> {
         Err(self.source.error(span.clone(), message))
     }
 
-    /// A number, fixed or to be drawn.
+    /// Parses an optional numeric key: a fixed number, a range or a `one_of` list.
     pub(super) fn number(
         &mut self,
         key: &'static str,
@@ -109,7 +109,7 @@ impl<'s> Table<'s> {
         self.take(key).map(|value| value.number(unit)).transpose()
     }
 
-    /// `true` or `false`, or to be drawn.
+    /// Parses an optional boolean key: a fixed value or a `one_of` list.
     pub(super) fn flag(
         &mut self,
         key: &'static str,
@@ -118,7 +118,8 @@ impl<'s> Table<'s> {
         self.take(key).map(|value| value.choice(read)).transpose()
     }
 
-    /// One of some names, or to be drawn.
+    /// Parses an optional key that holds a name or a `one_of` list of names, converting each with
+    /// `read`.
     pub(super) fn named<T>(
         &mut self,
         key: &'static str,
@@ -127,7 +128,7 @@ impl<'s> Table<'s> {
         self.take(key).map(|value| value.choice(read)).transpose()
     }
 
-    /// The table under a key.
+    /// Returns the subtable under `key`, if present.
     pub(super) fn table(&mut self, key: &'static str) -> Result<Option<Table<'s>>, ScenarioError> {
         let value = self.take(key);
         value
@@ -135,7 +136,7 @@ impl<'s> Table<'s> {
             .transpose()
     }
 
-    /// The tables of an array of tables.
+    /// Returns the elements of the array of tables under `key`, or none if the key is absent.
     pub(super) fn tables(&mut self, key: &'static str) -> Result<Vec<Table<'s>>, ScenarioError> {
         let Some(value) = self.take(key) else {
             return Ok(Vec::new());
@@ -150,7 +151,7 @@ impl<'s> Table<'s> {
 }
 
 impl<'s> Value<'s> {
-    /// Says what was found, and what was expected.
+    /// Creates a "found X, expected Y" error for this value.
     pub(super) fn unexpected(&self, expected: &str) -> ScenarioError {
         self.error(format!("found {}, expected {expected}", self.found()))
     }
@@ -159,7 +160,8 @@ impl<'s> Value<'s> {
         self.source.error(self.value.span(), message)
     }
 
-    /// An error within a text, at these bytes of it.
+    /// Creates an error that points at the byte range `part` of a string value. If the string has
+    /// escapes or triple quotes, the error points at the whole value.
     pub(super) fn error_within(
         &self,
         part: Range<usize>,
@@ -177,7 +179,7 @@ impl<'s> Value<'s> {
         self.source.error(span, message)
     }
 
-    /// What stands there, for people.
+    /// Describes this value for an error message.
     fn found(&self) -> String {
         match self.value.get_ref() {
             DeValue::String(text) => format!("\"{text}\""),
@@ -226,7 +228,7 @@ impl<'s> Value<'s> {
         }
     }
 
-    /// One of these names.
+    /// Looks up this string value in `names`. The error lists all valid names.
     pub(super) fn one_of<T: Clone>(&self, names: &[(&str, T)]) -> Result<T, ScenarioError> {
         let expected = || {
             let known = names.iter().map(|(name, _)| format!("\"{name}\""));
@@ -241,7 +243,7 @@ impl<'s> Value<'s> {
             .ok_or_else(|| self.unexpected(&format!("one of {}", expected())))
     }
 
-    /// A number: `n`, `[first, last]` or `{ one_of = [..] }`.
+    /// Parses a number: `n`, `[first, last]` or `{ one_of = [..] }`.
     pub(super) fn number(&self, unit: Unit) -> Result<Number, ScenarioError> {
         match self.value.get_ref() {
             DeValue::Array(_) => {
@@ -273,7 +275,7 @@ impl<'s> Value<'s> {
         }
     }
 
-    /// A value that is not a number: itself, or `{ one_of = [..] }`.
+    /// Parses a non-numeric value, or a `{ one_of = [..] }` list of such values, with `read`.
     pub(super) fn choice<T>(
         &self,
         read: impl Fn(Value<'s>) -> Result<T, ScenarioError>,

@@ -1,4 +1,5 @@
-//! Bad files are refused with what was found, what was expected, and where; good ones mean the same every time.
+//! Tests of the scenario parser: invalid files produce precise, located errors, and valid files
+//! resolve deterministically.
 
 use expect_test::{Expect, expect};
 
@@ -13,18 +14,19 @@ kind = "put"
 "#;
 
 fn assert_rejected(text: &str, expected: Expect) {
-    let error = Scenario::parse("x.toml", text).expect_err("a bad file");
+    let error = Scenario::parse("x.toml", text).unwrap_err();
     expected.assert_eq(&error.to_string());
 }
 
-/// A good file with a line more.
+/// Appends `line` to a valid scenario, and checks the resulting error.
 fn assert_line_rejected(line: &str, expected: Expect) {
     assert_rejected(&format!("{VALID}{line}"), expected);
 }
 
-/// The same, for messages that list what others add to.
+/// Appends `line` to a valid scenario, and checks only the start of the error. Used for messages
+/// that end with a list that grows over time.
 fn assert_error_prefix(line: &str, expected: &str) {
-    let error = Scenario::parse("x.toml", &format!("{VALID}{line}")).expect_err("a bad file");
+    let error = Scenario::parse("x.toml", &format!("{VALID}{line}")).unwrap_err();
     let text = error.to_string();
     assert!(text.starts_with(expected), "{text}");
 }

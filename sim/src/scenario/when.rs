@@ -1,8 +1,8 @@
-//! Conditions on the state of the cluster, as scenarios write them: `leader.last > cut.target.last + 20`.
+//! Parses and formats conditions on cluster state, such as `leader.last > cut.target.last + 20`.
 //!
 //! ```text
 //!   condition  = comparison { "and" comparison }
-//!   comparison = term relation term | subject "." field           the latter means: is not 0
+//!   comparison = term relation term | subject "." field       (a field alone means "!= 0")
 //!   term       = number | subject "." field [ ("+" | "-") number ]
 //!   subject    = "cluster" | "leader" | "m1" | "m2" .. | ID | ID ".target"
 //!   relation   = "<" | "<=" | "==" | "!=" | ">=" | ">"
@@ -46,22 +46,22 @@ const RELATIONS: &[(&str, Relation)] = &[
     (">", Relation::More),
 ];
 
-/// Which members and faults a condition may speak of.
+/// The members and faults that a condition may refer to.
 pub(super) struct Names<'a> {
-    /// The members that every run of the scenario has.
+    /// Number of members that exist in every run of the scenario.
     pub(super) members: u64,
-    /// The ids of the faults that come before.
+    /// IDs of the faults defined so far, in file order.
     pub(super) faults: &'a [String],
 }
 
 impl Names<'_> {
-    /// The number of a member of this name.
+    /// Parses a member name such as `m2` into its one-based number, if that member exists.
     pub(super) fn member(&self, name: &str) -> Option<u64> {
         let number = name.strip_prefix('m')?.parse::<u64>().ok()?;
         (1..=self.members).contains(&number).then_some(number)
     }
 
-    /// The place of the fault with this id.
+    /// Returns the index of the fault with this ID.
     pub(super) fn fault(&self, id: &str) -> Option<usize> {
         self.faults.iter().position(|known| known == id)
     }
@@ -78,12 +78,12 @@ impl Names<'_> {
     }
 }
 
-/// Writes a condition that speaks of the faults with these ids.
+/// Formats a condition in scenario syntax. `ids` maps fault indexes to fault IDs.
 pub(super) fn write(predicate: &Predicate, ids: &[String]) -> String {
     let comparisons = predicate.comparisons.iter().map(|comparison| {
         let (left, right) = (term(comparison.left, ids), term(comparison.right, ids));
         let relation = RELATIONS.iter().find(|(_, it)| *it == comparison.relation);
-        let (relation, _) = relation.expect("every relation has a sign");
+        let (relation, _) = relation.expect("RELATIONS lists every relation");
         format!("{left} {relation} {right}")
     });
     comparisons.collect::<Vec<_>>().join(" and ")
@@ -113,7 +113,7 @@ fn term(term: Term, ids: &[String]) -> String {
     }
 }
 
-/// Reads a condition. Faults in it are numbered by their place among the names.
+/// Parses a condition. Fault references become indexes into `names.faults`.
 pub(super) fn read(value: Value<'_>, names: &Names<'_>) -> Result<Predicate, ScenarioError> {
     let text = value.text("a condition such as \"leader.last > 20\"")?;
     let tokens = tokenize(text);
@@ -285,9 +285,11 @@ fn read_variable(
     Ok((subject, *field))
 }
 
-/// A condition as a user types it, on members with numbers up to this one. What is wrong with it is told in words.
+/// Parses a standalone condition, such as one typed into the debugger, for a cluster of `members`
+/// members. Returns a human-readable message on error.
 pub fn condition(text: &str, members: u64) -> Result<Predicate, String> {
-    // Nothing in a condition needs a quote, so what stands for one is not understood either.
+    // Quotes and newlines would end the TOML string. Valid conditions contain neither, so replace
+    // them with a character that the parser rejects.
     let line = format!("when = '{}'", text.replace(['\'', '\n'], "`"));
     let source = Source {
         file: "the condition",

@@ -1,7 +1,8 @@
-//! Writes the run of a seed as a scenario: what a shrinker leaves, in the words that people use.
+//! Serializes a run as a scenario file, for example to save the result of shrinking.
 //!
-//! What is written is read as the same options, but for what no scenario can say and no run needs: the names of faults,
-//! and ends of what is over at once. Whatever is as in `base = "plain"` is left out.
+//! Parsing the output yields the same options, except for details that scenarios cannot express and
+//! that do not affect the run: fault names, and the end times of instantaneous faults. Settings
+//! that equal the `base = "plain"` defaults are omitted.
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
 use super::load::{TARGETS, extra_keys};
@@ -15,10 +16,11 @@ use crate::plan::{Direction, Fault, Kind, Shape, Target, Trigger};
 use crate::units::Unit;
 
 const SECOND: i64 = 1_000_000_000;
-/// How wide the comment is.
+/// Maximum line width of the generated file's opening comment.
 const COMMENT_WIDTH: usize = 118;
 
-/// The scenario that makes this run. `about` says what it shows.
+/// Returns the text of a scenario that reproduces `case`. `about` becomes the file's opening
+/// comment.
 pub fn write(name: &str, about: &str, case: &Case) -> String {
     let Case {
         seed,
@@ -57,10 +59,10 @@ fn comment(about: &str) -> String {
     text + &format!("{line}\n")
 }
 
-/// The name that a table gives to something.
+/// Returns the name of a value in a table of (name, value) pairs.
 fn name<T: PartialEq>(table: &[(&'static str, T)], it: &T) -> &'static str {
     let found = table.iter().find(|(_, known)| known == it);
-    found.expect("the table has everything").0
+    found.expect("the table names every value").0
 }
 
 fn load(group: &Group) -> String {
@@ -110,7 +112,7 @@ fn load(group: &Group) -> String {
     text
 }
 
-/// A number that only some kinds of work have.
+/// Returns the value of a `[[load]]` key that is specific to a workload kind.
 fn extra_value(work: &Work, key: &str) -> u64 {
     match (work, key) {
         (Work::Mixed { compaction_ppm, .. }, "compactions") => u64::from(*compaction_ppm),
@@ -141,7 +143,8 @@ fn watch_start(start: WatchStart) -> String {
     }
 }
 
-/// The ids of the faults: their kind, and a number where there are several of a kind.
+/// Returns a unique ID for each fault: the name of its kind, with a numeric suffix if the plan has
+/// several of that kind.
 fn ids(plan: &[Fault]) -> Vec<String> {
     let of_kind = |fault: &Fault| {
         let same = plan.iter().filter(|it| it.kind.name() == fault.kind.name());
@@ -247,7 +250,8 @@ mod tests {
     use super::*;
     use crate::scenario::{Scenario, files};
 
-    /// The run that the text of this one makes, and the text.
+    /// Writes `case` as a scenario and parses it again. Returns the parsed case and the scenario
+    /// text.
     fn round_trip(case: &Case) -> (Case, String) {
         let text = write("x", "What is read again.", case);
         let scenario = match Scenario::parse("x.toml", &text) {
@@ -282,7 +286,7 @@ mod tests {
     #[test]
     fn every_scenario_round_trips() {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
-        for scenario in files::find(directory).expect("good scenarios") {
+        for scenario in files::find(directory).unwrap() {
             for seed in 0..4 {
                 let mut case = scenario.case(seed);
                 crate::shrink::normalize(&mut case.options);

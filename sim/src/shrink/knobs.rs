@@ -1,4 +1,4 @@
-//! The numbers of a run that can be smaller, or rounder.
+//! The numeric settings of a run that the shrinker can reduce or round.
 
 use std::time::Duration;
 
@@ -9,30 +9,31 @@ use crate::plan::{Kind, Trigger};
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// A number of a run's options.
+/// Identifies one numeric setting in [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Knob {
     Tick,
     ElectionTicks,
-    /// Of a message.
+    /// The network latency.
     Latency,
     Duration,
-    /// Of the load's group with this place.
+    /// The client count of the workload group at this index. The next four variants also hold a
+    /// group index.
     Clients(usize),
     Keys(usize),
     ValueBytes(usize),
     ThinkTime(usize),
-    /// How long a lock is held.
+    /// The time for which a client holds a lock or stays elected.
     Hold(usize),
-    /// Of the plan's fault with this place.
+    /// The start time of the fault at this index. The next two variants also hold a fault index.
     From(usize),
     Until(usize),
-    /// The number that its kind has.
+    /// The fault's numeric parameter: a crash point's operation count or a slowdown factor.
     Size(usize),
 }
 
 impl Knob {
-    /// All that a run has.
+    /// Returns all knobs of `options`.
     pub(super) fn all(options: &Options) -> Vec<Self> {
         let groups = 0..options.load.groups.len();
         let group_knobs = groups.flat_map(|group| {
@@ -60,7 +61,8 @@ impl Knob {
             .collect()
     }
 
-    /// What it is; `None` where there is no number.
+    /// Returns the knob's value, or `None` if it does not apply, as for a fault with a conditional
+    /// trigger.
     pub(super) fn get(self, options: &Options) -> Option<u64> {
         let time = |trigger: &Trigger| match trigger {
             Trigger::At(at_ns) => Some(*at_ns).filter(|it| *it > 0),
@@ -88,7 +90,7 @@ impl Knob {
         })
     }
 
-    /// Sets it; the rest of the run follows.
+    /// Sets the knob's value, and updates the request timeout if it depends on this knob.
     pub(super) fn set(self, options: &mut Options, number: u64) {
         match self {
             Self::Tick => options.tick = Duration::from_nanos(number),
@@ -115,7 +117,7 @@ impl Knob {
         }
     }
 
-    /// The least that makes sense.
+    /// Returns the smallest valid value of the knob.
     pub(super) fn min(self) -> u64 {
         match self {
             Self::Tick => 10 * MILLISECOND,
@@ -129,23 +131,24 @@ impl Knob {
         }
     }
 
-    /// Numbers to try in its place, the boldest first.
+    /// Returns the values to try in place of `number`, the most aggressive first.
     pub(super) fn candidates(self, number: u64) -> Vec<u64> {
         let min = self.min();
         let mut candidates = vec![min, number / 8, number / 4, number / 2, number / 4 * 3];
         if matches!(self, Self::ThinkTime(_) | Self::Tick) {
-            // Less happens in the same time.
+            // Longer intervals also shrink the run, because fewer events happen in the same time.
             candidates.extend([number * 10, number * 4, number * 2]);
         }
         if number <= 20 {
-            candidates.push(number - 1); // Of few things one less is much.
+            candidates.push(number - 1); // For a small count, one less is a significant step.
         }
         let candidates = candidates.into_iter().map(|it| match it {
-            // People write two digits at most,
+            // Round to two significant digits, for a readable scenario file.
             it if it == number => it,
             it => round(it, 2),
         });
-        // unless that is too far away.
+        // Also try the current value rounded to one to four digits, in case the failure needs a
+        // value close to it.
         let rounded = (1..=4).map(|digits| round(number, digits));
         let mut seen = Vec::new();
         for it in candidates.chain(rounded) {
@@ -156,13 +159,13 @@ impl Knob {
         seen
     }
 
-    /// A number as people write it, and not less than makes sense.
+    /// Rounds `number` to two significant digits, but not below the knob's minimum.
     pub(super) fn round(self, number: u64) -> u64 {
         round(number, 2).max(self.min())
     }
 }
 
-/// The number with so many digits that are not zero.
+/// Rounds `number` to `digits` significant digits.
 fn round(number: u64, digits: u32) -> u64 {
     let length = number.checked_ilog10().map_or(1, |log| log + 1);
     let unit = 10_u64.pow(length.saturating_sub(digits));

@@ -1,13 +1,17 @@
-//! From a run that fails to a small one that fails in the same way.
+//! Test case minimization (shrinking): reduces a failing run to a small one that fails in the same
+//! way.
 //!
-//! What is made smaller is what a run is made of, its options and its seed, never what happened in it: each smaller case
-//! is a whole run again, and valid by construction. A pass proposes simpler options (`passes.rs`), the boldest first; the
-//! first of them that breaks the same property in the same way is taken, with the seed of the run or one of a few others,
-//! since a change anywhere may move the moment that the failure needs. Simpler is what has fewer events, or says less when
-//! it is written as a scenario and has hardly more.
+//! The shrinker changes a run's inputs (its options and seed), never its recorded events, so every
+//! candidate is a complete run and valid by construction. Each pass in `passes.rs` proposes simpler
+//! candidates, the most aggressive first. The first candidate that fails with the same property and
+//! signature is accepted. Any change can shift the timing that the failure needs, so each candidate
+//! is tried with the current seed and a few others.
 //!
-//! What comes out depends neither on the number of threads nor on their speed: of the cases that were tried, the first in
-//! order counts, and the search ends when so many events have been simulated.
+//! A candidate is simpler if it has fewer events, or if its scenario file is shorter and it has
+//! only slightly more events.
+//!
+//! The result does not depend on the number or speed of threads: the first success in candidate
+//! order wins, and the budget counts simulated events instead of time.
 
 mod knobs;
 mod passes;
@@ -29,63 +33,65 @@ use crate::scenario;
 
 pub use passes::{normalize, without_faults};
 
-/// Events that may be spent on other seeds for each simpler case.
+/// The budget for trying one candidate with other seeds, in events.
 const EVENTS_PER_CASE: u64 = 200_000;
-/// Seeds with which one is tried, at first and at most.
+/// The minimum and maximum number of seeds to try per candidate.
 const SEEDS_MIN: u64 = 4;
 const SEEDS_MAX: u64 = 64;
-/// So many times more are tried when nothing is found any more.
+/// The factor by which the seeds per candidate increase after a round without progress.
 const SEEDS_GROWTH: u64 = 4;
-/// Seeds that tell how often a case fails.
+/// The maximum number of seeds used to estimate a case's failure rate.
 const SAMPLE_SEEDS: u64 = 30;
-/// The same, for a shorter run of the same case.
+/// The budget for searching other seeds for a shorter failing run of the same case, in events.
 const EVENTS_PER_SEARCH: u64 = 3_000_000;
-/// Seeds that are tried if a run does not fail again as a scenario has it.
+/// The number of seeds to try if a failure disappears after its case is normalized for a scenario
+/// file.
 const REPRODUCTION_SEEDS: u64 = 300;
-/// A run in which less goes wrong may have so many times the events of the one that was found.
+/// A fault-free candidate may have this many times the events of the original failing run.
 const FAULT_FREE_EVENTS_FACTOR: u64 = 3;
-/// Rounds over all passes, at most.
+/// The maximum number of rounds. Each round applies all passes.
 const ROUNDS_MAX: usize = 12;
 
-/// What a run of a case came to.
+/// The result of running one candidate.
 #[derive(Clone, Debug)]
 pub struct Trial {
-    /// How many events it had.
+    /// The number of simulated events.
     pub events: u64,
-    /// When it ended.
+    /// The simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
-    /// How it failed, if it did.
+    /// The failure, or `None` if the run passed.
     pub failure: Option<Failure>,
 }
 
-/// A case that fails.
+/// A test case that is known to fail, with its failure.
 #[derive(Clone, Debug)]
 pub struct Failing {
-    /// What the run is made of.
+    /// The inputs of the run.
     pub case: Case,
-    /// How it fails.
+    /// The failure that the case produces.
     pub failure: Failure,
-    /// After how many events.
+    /// The number of events up to the failure.
     pub events: u64,
-    /// When.
+    /// The simulated time of the failure, in nanoseconds.
     pub simulated_ns: u64,
 }
 
-/// How cases are tried.
+/// The configuration and callbacks of the shrinker.
 pub struct Shrinker<'a> {
-    /// Runs a case, for so many events at most.
+    /// Runs a case for at most the given number of events.
     pub run: &'a (dyn Fn(&Case, u64) -> Trial + Sync),
-    /// How many run at the same time; one runs on the thread that asks.
+    /// The number of parallel runs. With 1, all runs use the calling thread.
     pub jobs: usize,
-    /// How many events may be simulated; then what was found so far is what comes out. See [`effort::worth`].
+    /// The budget in simulated events. Once it is spent, the shrinker returns the best case so far.
+    /// See [`budget::events_in`].
     pub events_max: u64,
-    /// Whether somebody wants what was found so far.
+    /// Returns whether to stop early and keep the best case so far, such as after Ctrl-C.
     pub is_stopped: &'a (dyn Fn() -> bool + Sync),
-    /// Is told of each smaller case.
+    /// A progress callback, called with each smaller case that the shrinker accepts.
     pub tell: &'a mut dyn FnMut(&Failing),
 }
 
-/// Runs a case in the simulator.
+/// Runs `case` in the simulator for at most `events_max` events.
 pub fn run_case(case: &Case, events_max: u64) -> Trial {
     let report = run_at_most(case.clone(), false, events_max);
     Trial {
@@ -96,8 +102,10 @@ pub fn run_case(case: &Case, events_max: u64) -> Trial {
 }
 
 impl Failing {
-    /// A run that fails, made so that a scenario can say it. What no run needs is gone then, which may move the rest: then
-    /// another seed fails so. `None` if none does.
+    /// Normalizes `case` so that a scenario file can express it, and reproduces `failure` with it.
+    ///
+    /// Normalization can shift the run's timing, so other seeds are tried if the original seed
+    /// passes. Returns `None` if no seed reproduces the failure.
     pub fn find(mut case: Case, failure: &Failure) -> Option<Self> {
         normalize(&mut case.options);
         [case.seed]
@@ -116,7 +124,9 @@ impl Failing {
             })
     }
 
-    /// How much there is to read: less is simpler. Chance that is left everywhere is more than a list.
+    /// Returns the length of the case as a scenario file, which measures its complexity. Enabling
+    /// all random streams adds a penalty, so that it counts as more complex than an explicit list
+    /// of streams.
     fn text_bytes(&self) -> usize {
         text_bytes(&self.case)
     }
@@ -127,7 +137,7 @@ fn text_bytes(case: &Case) -> usize {
         RandomSources::ALL => 120,
         _ => 0,
     };
-    // No seed is simpler than another one.
+    // Zero the seed, so that its number of digits does not affect the length.
     let seedless = Case {
         seed: 0,
         ..case.clone()
@@ -136,7 +146,8 @@ fn text_bytes(case: &Case) -> usize {
 }
 
 impl Shrinker<'_> {
-    /// The smallest case that was found which fails like this one; this one, if there is none.
+    /// Returns the smallest case found that fails in the same way as `found`, or `found` itself if
+    /// there is none.
     pub fn shrink(&mut self, found: Failing) -> Failing {
         let search = Search {
             events_min: found.events,
@@ -147,19 +158,20 @@ impl Shrinker<'_> {
     }
 }
 
-/// A search that has begun.
+/// The state of one call to [`Shrinker::shrink`].
 struct Search<'s, 'a> {
     shrinker: &'s mut Shrinker<'a>,
-    /// The fewest events that a case had so far.
+    /// The lowest event count of any accepted case.
     events_min: u64,
-    /// What the thread has spent when the search must end.
+    /// The value of [`budget::spent`] at which the search must stop.
     budget_end: u64,
 }
 
 impl Search<'_, '_> {
     fn run(mut self, found: Failing) -> Failing {
         let mut best = self.try_without_faults(found);
-        // Where many runs fail, few seeds find most, and what they find makes it cheap to try more.
+        // If the failure is frequent, start with few seeds per candidate. They find most
+        // reductions, and the smaller case then makes more seeds cheap.
         let mut seeds_max = match self.seeds_per_candidate(&best) <= 2 * SEEDS_MIN {
             true => SEEDS_MIN,
             false => SEEDS_MAX,
@@ -185,8 +197,10 @@ impl Search<'_, '_> {
         budget::spent() >= self.budget_end || (self.shrinker.is_stopped)()
     }
 
-    /// The same failure where nothing goes wrong, if there is one in a run that may be longer. This comes first: once a case
-    /// is small, a fault may be the only way to it in so few events, although the failure does not need it.
+    /// Tries to reproduce the failure without any faults, even in a longer run.
+    ///
+    /// This must be the first step. Once a case is small, a fault may be the only way to reach the
+    /// failure in so few events, although the failure does not require that fault.
     fn try_without_faults(&mut self, found: Failing) -> Failing {
         let Some(fault_free) = passes::fault_free(&found) else {
             return found;
@@ -213,18 +227,20 @@ impl Search<'_, '_> {
             failures.into_iter().flatten().collect::<Vec<_>>()
         };
         let fault_free = failures(&fault_free);
-        // What has become rare is hard to make small.
+        // Keep the faults if removing them more than halves the failure rate, because rare failures
+        // are hard to shrink.
         if fault_free.is_empty() || fault_free.len() * 2 < failures(&found.case).len() {
             return found;
         }
         let shortest = fault_free.into_iter().min_by_key(|it| it.events);
-        let shortest = shortest.expect("there is one");
+        let shortest = shortest.expect("at least one fault-free run failed");
         self.events_min = shortest.events;
         (self.shrinker.tell)(&shortest);
         shortest
     }
 
-    /// The smallest case to which proposals of one kind lead.
+    /// Applies `pass` repeatedly until none of its candidates is accepted, and returns the best
+    /// case.
     fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
         if self.should_stop() {
             return best;
@@ -236,7 +252,8 @@ impl Search<'_, '_> {
         let mut next = 0;
         loop {
             let mut candidates = pass(&best);
-            // After a proposal that was taken come those that have not been tried for longest.
+            // Resume at the position of the last accepted candidate, so that the least recently
+            // tried candidates come first.
             let first = next % candidates.len().max(1);
             candidates.rotate_left(first);
             let Some((index, smaller)) =
@@ -255,7 +272,8 @@ impl Search<'_, '_> {
         smaller
     }
 
-    /// With how many seeds a simpler case is tried: the fewer runs fail, the more.
+    /// Returns the number of seeds to try per candidate. The lower the estimated failure rate of
+    /// `best`, the more seeds are tried.
     fn seeds_per_candidate(&self, best: &Failing) -> u64 {
         let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
@@ -271,7 +289,7 @@ impl Search<'_, '_> {
         (3 * seeds / (failed + 1)).clamp(SEEDS_MIN, seeds_max.clamp(SEEDS_MIN, SEEDS_MAX))
     }
 
-    /// Nearly the same case with another seed, if one fails much sooner.
+    /// Searches many seeds of nearly the same case for a run that fails in far fewer events.
     fn try_other_seeds(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
         let events_max = EVENTS_PER_SEARCH * seeds_max / SEEDS_MAX;
         let seeds = |events: u64| (events_max / events.max(1)).clamp(20, 400);
@@ -286,7 +304,9 @@ impl Search<'_, '_> {
         best
     }
 
-    /// The first of these cases that fails in the same way and is simpler, with its own seed or another one; and its place.
+    /// Returns the index and result of the first candidate that fails in the same way as `best` and
+    /// is simpler. Each candidate is tried with the current seed, then with the seeds in
+    /// `0..seeds`.
     fn try_candidates(
         &self,
         best: &Failing,
@@ -322,7 +342,8 @@ impl Search<'_, '_> {
         found.map(|(number, failing)| (number / seeds.len(), failing))
     }
 
-    /// The first number below `end` for which something is found before the search is over. Later ones are not waited for.
+    /// Returns the lowest number in `0..end` for which `find` succeeds within the budget, with its
+    /// result. Evaluates numbers in parallel, and starts no higher number after a success.
     fn find_first<T: Send>(
         &self,
         end: usize,
@@ -336,7 +357,8 @@ impl Search<'_, '_> {
         );
         let tried = Mutex::new(BTreeMap::new());
         let work = || loop {
-            // All before the next number are tried in any case, so what they have taken already counts.
+            // A sequential search would also try every lower number, so their cost already counts
+            // against the budget.
             let should_stop =
                 spent.load(Ordering::Acquire) >= remaining || (self.shrinker.is_stopped)();
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -348,7 +370,9 @@ impl Search<'_, '_> {
             if found.is_some() {
                 first.fetch_min(number, Ordering::Relaxed);
             }
-            let mut tried = tried.lock().expect("nobody panics with it");
+            let mut tried = tried
+                .lock()
+                .expect("no thread panics while holding the lock");
             tried.insert(number, (found, cost));
         };
         if self.shrinker.jobs <= 1 {
@@ -360,8 +384,11 @@ impl Search<'_, '_> {
                 }
             });
         }
-        // One thread alone would have come so far.
-        let tried = tried.into_inner().expect("nobody panics with it");
+        // Charge the budget in order, as a sequential search would, so that the result does not
+        // depend on the number of threads.
+        let tried = tried
+            .into_inner()
+            .expect("no thread panics while holding the lock");
         for (number, (found, cost)) in tried {
             if budget::spent() >= self.budget_end {
                 break;
@@ -375,7 +402,8 @@ impl Search<'_, '_> {
     }
 }
 
-/// Does something with each number below `end`, on several threads, and returns what came of it in order.
+/// Calls `work` for each number in `0..end` on `jobs` threads, and returns the results in order.
+/// The simulated events are charged to the calling thread's budget.
 pub fn parallel_map<T: Send>(jobs: usize, end: u64, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     if jobs <= 1 {
         return (0..end).map(work).collect();
@@ -394,13 +422,15 @@ pub fn parallel_map<T: Send>(jobs: usize, end: u64, work: impl Fn(u64) -> T + Sy
                     spent.fetch_add(cost, Ordering::Relaxed);
                     results
                         .lock()
-                        .expect("nobody panics with it")
+                        .expect("no thread panics while holding the lock")
                         .insert(number, it);
                 }
             });
         }
     });
     budget::add(spent.into_inner());
-    let results = results.into_inner().expect("nobody panics with it");
+    let results = results
+        .into_inner()
+        .expect("no thread panics while holding the lock");
     results.into_values().collect()
 }

@@ -1,20 +1,21 @@
-//! What simpler cases there are than one that fails, the boldest first.
+//! The shrinker's passes. Each pass proposes simpler variants of a failing case, the most
+//! aggressive first.
 
 use super::knobs::Knob;
 use super::{Failing, speedups};
 use crate::decisions::{RandomSources, SOURCES};
-use crate::load::{Group, SessionWork, Target as Asked, Work};
+use crate::load::{Group, SessionWork, Target as ClientTarget, Work};
 use crate::options::{Case, Options};
 use crate::plan::{Comparison, Direction, Fault, Kind, Shape, Subject, Target, Trigger};
 use crate::scenario::plain;
 
-/// No scenario is over sooner.
+/// The minimum duration of a scenario's workload and faults, in nanoseconds.
 pub(super) const SAFETY_NS_MIN: u64 = 100_000_000;
 
-/// Makes proposals from what fails now.
+/// A shrinking pass, which returns candidates derived from the current failing case.
 pub(super) type Pass = fn(&Failing) -> Vec<Case>;
 
-/// All passes, in the order in which they are made: what is cheap and takes much away comes first.
+/// All passes in order of execution. Cheap passes that remove a lot come first.
 pub(super) const PASSES: &[Pass] = &[
     fewer_faults,
     default_settings,
@@ -31,13 +32,14 @@ pub(super) const PASSES: &[Pass] = &[
     smaller_numbers,
 ];
 
-/// Takes out what no scenario can say and no run needs.
+/// Normalizes `options` so that a scenario file can express them: drops faults that cannot occur,
+/// and resets unused settings.
 pub fn normalize(options: &mut Options) {
     options.crash_point = None;
     options.safety_ns = options.safety_ns.max(SAFETY_NS_MIN);
     for group in &mut options.load.groups {
         if let Work::Lease(session) = &mut group.work {
-            session.hold_ns = SessionWork::DEFAULT.hold_ns; // There is nothing to hold.
+            session.hold_ns = SessionWork::DEFAULT.hold_ns; // The lease workload has no hold time.
         }
     }
     let (members, safety_ns) = (options.members, options.safety_ns);
@@ -71,11 +73,13 @@ pub fn normalize(options: &mut Options) {
     }
 }
 
-/// The plan without some faults. A member that was to be hit like one of them is hit as it was to be; what waits for
-/// one is gone, too.
+/// Returns `plan` without the faults whose index satisfies `is_removed`.
+///
+/// A fault that shares a removed fault's target inherits that target. A fault whose trigger refers
+/// to a removed fault is removed too.
 pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec<Fault> {
     let mut kept: Vec<Fault> = Vec::new();
-    // Where each fault is now.
+    // Maps each fault's old index to its new index, or to `None` if it was removed.
     let mut indexes: Vec<Option<usize>> = Vec::new();
     for (index, fault) in plan.iter().enumerate() {
         indexes.push((!is_removed(index)).then_some(kept.len()));
@@ -106,7 +110,8 @@ pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec
     kept
 }
 
-/// Lets a condition speak of faults where they are now. `false` if one of them is gone.
+/// Updates the fault indexes in a trigger's condition. Returns `false` if the condition refers to a
+/// removed fault.
 fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
     let Trigger::When { predicate, .. } = trigger else {
         return true;
@@ -129,7 +134,8 @@ fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
     })
 }
 
-/// Lists of places to take out: all, halves, quarters, and so on to single ones.
+/// Returns the index ranges to try removing, as in delta debugging: everything, then halves,
+/// quarters and so on, down to single items.
 fn chunks(count: usize) -> Vec<std::ops::Range<usize>> {
     let mut chunks = Vec::new();
     let mut size = count;
@@ -141,7 +147,8 @@ fn chunks(count: usize) -> Vec<std::ops::Range<usize>> {
     chunks
 }
 
-/// The case with something done to its options, if that can be said and is something else.
+/// Applies `change` to a copy of the case and normalizes it. Returns `None` if the result equals
+/// the original.
 pub(super) fn candidate(failing: &Failing, change: impl FnOnce(&mut Options)) -> Option<Case> {
     let mut case = failing.case.clone();
     change(&mut case.options);
@@ -157,7 +164,7 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
         })
     };
     let end_ns = failing.simulated_ns;
-    // What begins after the end has done nothing.
+    // A fault that starts after the failure cannot have contributed to it.
     let is_late = |index: usize| matches!(plan[index].from, Trigger::At(at_ns) if at_ns > end_ns);
     let all = without(&|_| true);
     let chunks = chunks(plan.len()).into_iter().skip(1);
@@ -168,7 +175,8 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
         .collect()
 }
 
-/// The same run, without any fault, and with those of one kind alone: where a failure is rare, a shorter run is found among many seeds.
+/// Returns the unchanged case, the case without faults, and one case per kind of fault with only
+/// that kind. The caller tries these with many seeds, to find a shorter run of a rare failure.
 pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind.name()).collect();
@@ -184,7 +192,8 @@ pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     all.chain(none).chain(only).collect()
 }
 
-/// The same load and the same settings where nothing goes wrong.
+/// Returns the case with the same workload, but without faults and with default clocks, network and
+/// disks.
 pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
     let defaults = plain();
     candidate(failing, |options| {
@@ -197,7 +206,7 @@ pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
     })
 }
 
-/// One setting as in a world in which nothing goes wrong by itself.
+/// Resets one setting in the first argument to its fault-free default in the second.
 type ResetSetting = fn(&mut Options, &Options);
 
 const RESETS: &[ResetSetting] = &[
@@ -268,7 +277,7 @@ fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
 
 fn fewer_groups(failing: &Failing) -> Vec<Case> {
     let count = failing.case.options.load.groups.len();
-    // Only one of them, then all but a part.
+    // Try keeping each group alone, then try removing chunks of groups.
     let alone = (0..count).filter_map(|group| {
         candidate(failing, |options| {
             options.load.groups = vec![options.load.groups[group].clone()];
@@ -289,7 +298,8 @@ fn fewer_members(failing: &Failing) -> Vec<Case> {
     fewer.collect()
 }
 
-/// Work of one kind instead of a mixture, at any member.
+/// Proposes simpler workload groups: a single kind of operation instead of a mix, default settings,
+/// and any member as the target.
 fn simpler_work(failing: &Failing) -> Vec<Case> {
     let mut simpler = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {
@@ -311,10 +321,10 @@ fn simpler_work(failing: &Failing) -> Vec<Case> {
         simpler.extend(candidate(failing, |options| {
             let group = &mut options.load.groups[index];
             let default = Work::named(group.work.name()).map(Group::of);
-            group.work = default.expect("every kind has a name").work;
+            group.work = default.expect("every kind of work has a name").work;
         }));
         simpler.extend(candidate(failing, |options| {
-            options.load.groups[index].target = Asked::Any;
+            options.load.groups[index].target = ClientTarget::Any;
         }));
         simpler.extend(candidate(failing, |options| {
             let group = &mut options.load.groups[index];
@@ -325,7 +335,7 @@ fn simpler_work(failing: &Failing) -> Vec<Case> {
     simpler
 }
 
-/// A fault that does less.
+/// Returns the less disruptive kinds of fault to try in place of `kind`.
 fn milder_faults(kind: &Kind) -> Vec<Kind> {
     match kind {
         Kind::PowerLossAll => vec![Kind::Crash, Kind::PowerLoss],

@@ -1,4 +1,5 @@
-//! Cases in which the same comes about with fewer events: nothing is taken away, but waits are short.
+//! Shrinking passes that reach the same failure in fewer events by shortening waits, without
+//! removing faults or workloads.
 
 use std::time::Duration;
 
@@ -9,12 +10,13 @@ use crate::load::Work;
 use crate::options::{Case, Options};
 use crate::plan::Trigger;
 
-/// The longest value that is tried; some of them fill a small log segment.
+/// The largest value size to try, in bytes. A few such values fill a small WAL segment.
 const VALUE_BYTES_MAX: u64 = 4000;
-/// The smallest log segment that there is.
+/// The minimum size of a WAL segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 4096;
 
-/// What takes many events to become full is small.
+/// Changes that make storage thresholds trigger after fewer events: small segments, large values
+/// and early checkpoints.
 const FILL_FASTER: &[fn(&mut Options)] = &[
     |options| {
         options.storage.segment_bytes = SEGMENT_BYTES_MIN;
@@ -30,7 +32,7 @@ const FILL_FASTER: &[fn(&mut Options)] = &[
     |options| options.storage.checkpoint_bytes_min = 1000,
 ];
 
-/// The log goes on and checkpoints are due after a few operations.
+/// Proposes cases in which WAL segments rotate and checkpoints start after only a few operations.
 pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     let subsets = (1_usize..1 << FILL_FASTER.len()).rev();
     let cases = subsets.filter_map(|subset| {
@@ -45,7 +47,9 @@ pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     cases.collect()
 }
 
-/// All times at once, since a fault alone cannot come sooner than what it needs; and with the clients as quick.
+/// Proposes scaling down all fault times and the run's duration together, with and without the
+/// clients' think times. A single fault often cannot move earlier than the events that it depends
+/// on.
 pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
     let mut sooner = Vec::new();
     for (numerator, denominator) in [(1, 8), (1, 4), (1, 2), (3, 4)] {
@@ -67,7 +71,8 @@ pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
     sooner
 }
 
-/// All faults come earlier by the same time: what was before the first of them is not needed.
+/// Proposes moving all faults earlier by the same amount, which shortens the time before the first
+/// fault.
 pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let quarters = plan.iter().filter_map(|fault| match fault.from {
@@ -92,7 +97,8 @@ pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     earlier.collect()
 }
 
-/// The end comes later than the failure: with it come questions to every member.
+/// If the failure occurred after the workload ended, proposes extending the workload past that
+/// time. This avoids the events of the final phase, which queries every member.
 pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
     let end_ns = failing.simulated_ns;
     if end_ns < failing.case.options.safety_ns {
@@ -106,7 +112,8 @@ pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
     later.collect()
 }
 
-/// One client that does as much as several; and elections that take as long, with fewer heartbeats.
+/// Proposes replacing a group's clients with one client at the same total rate, and keeping the
+/// election timeout with fewer, longer heartbeat intervals.
 pub(super) fn merge_clients_and_ticks(failing: &Failing) -> Vec<Case> {
     let mut fewer = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {

@@ -1,11 +1,12 @@
-//! The shrinker, with properties that depend on nothing but what the run is made of.
+//! Tests the shrinker against fake runs whose result depends only on their options.
 
 use super::*;
 use crate::load::{Group, Work};
 use crate::options::Options;
 use crate::plan::{Fault, Kind, Target, Trigger};
 
-/// A case of a seed that has all these faults, and how it fails.
+/// Returns a failing case: the random options of `seed`, plus a crash, a leadership transfer and a
+/// connection reset.
 fn failing(seed: u64) -> Failing {
     let mut options = Options::sample(seed);
     options.members = 5;
@@ -28,13 +29,14 @@ fn failing(seed: u64) -> Failing {
     let trial = fake_run(&case, u64::MAX);
     Failing {
         case,
-        failure: trial.failure.expect("it has everything that is needed"),
+        failure: trial.failure.unwrap(),
         events: trial.events,
         simulated_ns: trial.simulated_ns,
     }
 }
 
-/// Fails with a transfer after a crash, two clients and three members; each thing in a run costs an event.
+/// A fake simulator run that fails if it has a crash followed by a leadership transfer, at least
+/// two clients and at least three members. Each fault, client and member adds to the event count.
 fn fake_run(case: &Case, events_max: u64) -> Trial {
     let options = &case.options;
     let position = |kind: &Kind| options.plan.iter().position(|fault| fault.kind == *kind);
@@ -88,7 +90,8 @@ fn result_is_independent_of_thread_count() {
     assert_eq!(text(1), text(4));
 }
 
-/// Shrinks with a limit, on a machine of which each event takes so much work.
+/// Shrinks within a budget of `events_max` and returns the resulting scenario. Spins for `work`
+/// iterations per event, to imitate a slow machine.
 fn shrink_within(events_max: u64, work: u64, jobs: usize) -> String {
     let run = |case: &Case, events_max: u64| {
         let trial = fake_run(case, events_max);
@@ -116,10 +119,17 @@ fn result_under_a_budget_is_independent_of_machine_speed() {
     for part in 1..4 {
         let events_max = all * part / 4;
         let fast = shrink_within(events_max, 0, 1);
-        assert_eq!(shrink_within(events_max, 50, 1), fast, "slower");
+        assert_eq!(
+            shrink_within(events_max, 50, 1),
+            fast,
+            "on a slower machine"
+        );
         assert_eq!(shrink_within(events_max, 50, 4), fast, "on four threads");
         if part == 1 {
-            assert_ne!(fast, unlimited, "the limit was reached");
+            assert_ne!(
+                fast, unlimited,
+                "a quarter of the budget must cut the search short"
+            );
         }
     }
 }
@@ -178,7 +188,8 @@ fn storage_thresholds_shrink_to_trigger_sooner() {
     options.load.groups = vec![Group::of(Work::Put)];
     let full = |case: &Case, events_max: u64| {
         let options = &case.options;
-        // A log segment is full after so many puts.
+        // The run fails once a WAL segment is full, so its length is proportional to the number of
+        // puts that fill one.
         let values = options.load.groups.iter().map(|it| it.value_bytes_max);
         let events = 10 * options.storage.segment_bytes / values.sum::<u64>().max(1);
         let failure = (events <= events_max).then(|| Failure {
@@ -203,7 +214,7 @@ fn storage_thresholds_shrink_to_trigger_sooner() {
     };
     let small = shrinker.shrink(Failing {
         case,
-        failure: trial.failure.expect("it fails"),
+        failure: trial.failure.unwrap(),
         events: trial.events,
         simulated_ns: trial.simulated_ns,
     });

@@ -1,7 +1,8 @@
-//! Clients with users: they make users and roles, switch auth on and off, and read and write as users that may, or may
-//! not.
+//! The auth workload and its checks: clients manage users and roles, enable and disable auth, and
+//! send permitted and forbidden requests.
 //!
-//! The first thing that each of them does is what switches auth on. From then on all other clients act as root.
+//! The first three operations of each auth client create the root user and enable auth. All other
+//! clients then act as root.
 
 use bytes::Bytes;
 use quorate_core::auth::Identity;
@@ -19,16 +20,17 @@ use crate::load::Work;
 use crate::model::{Auth, AuthCaller};
 
 const ROOT: &str = "root";
-/// No user is one of them.
+/// The users that clients act as. The empty name is an anonymous caller.
 const USERS: [&str; 3] = ["ann", "bob", ""];
 const ROLES: [&str; 3] = ["one", "two", "three"];
-/// What all passwords are hashed to.
+/// The base64-encoded password hash that `add_user` gives every user.
 const PASSWORD_HASH: &str = "cGFzc3dvcmQ=";
-/// What others send for one: Go reads it over line breaks, and takes letters that it does not know for no password.
+/// Password hashes for the login workload, including etcd's edge cases: Go's base64 decoder skips
+/// line breaks, and invalid characters result in no password.
 const PASSWORD_HASHES: [&str; 5] = [PASSWORD_HASH, "bmV3", "b2xk\r\nZXI=", "", "?"];
 
 impl Client {
-    /// What a user does.
+    /// Generates an auth client's next operation and chooses the user that sends it.
     pub(super) fn sample_auth_call(&mut self) -> Call {
         let setup = match self.operation {
             1 => Some(add_user(ROOT)),
@@ -59,7 +61,8 @@ impl Client {
         }
     }
 
-    /// What servers ask before they tell of leases or renew them: here those of the first clients.
+    /// Generates the permission check that the server makes before it lists, inspects or renews
+    /// leases. The lease ID comes from the ranges of the first three clients.
     fn sample_lease_permission(&mut self) -> Call {
         let stream = &mut self.stream;
         let (client, lease) = (stream.between(1, 3), stream.between(1, 8));
@@ -107,7 +110,7 @@ impl Client {
         }
     }
 
-    /// Passwords, logins, and questions for users and roles.
+    /// Generates a request that sets a password, authenticates, or queries users and roles.
     fn sample_login_call(&mut self) -> Call {
         let stream = &mut self.stream;
         let name = (*stream.pick(&["ann", "bob", "bob", "eve", ROOT])).to_owned();
@@ -157,7 +160,7 @@ impl Client {
     fn sample_grant(&mut self, name: String) -> Call {
         let (mut key, mut range_end) = self.sample_key_range();
         if range_end.len() > 1 && self.operation.is_multiple_of(3) {
-            std::mem::swap(&mut key, &mut range_end); // Refused: there is no such range.
+            std::mem::swap(&mut key, &mut range_end); // An inverted range must be rejected.
         }
         let perm = Some(Permission {
             perm_type: self.stream.below(3) as i32,
@@ -183,19 +186,20 @@ fn grant_role(user: &str, role: &str) -> Call {
     propose(|it| it.auth_user_grant_role = Some(pb::AuthUserGrantRoleRequest { user, role }))
 }
 
-/// Whether a request is about users and roles.
+/// Returns whether `request` belongs to the Auth API.
 pub(super) fn is_auth_request(request: &pb::InternalRaftRequest) -> bool {
     Auth::is_auth_request(request)
 }
 
 impl World {
-    /// A client's user at a member, which has looked at its credentials by the rules of this moment.
+    /// Returns the identity that `member` assigns to the client's request, based on its current
+    /// auth state.
     pub(super) fn identity(&self, member: MemberId, client: usize) -> Identity {
         if !self.options.load.has_auth() {
             return Identity::default();
         }
         let process = self.machines[&member].process.as_ref();
-        let rules = process.expect("a running member").node.auth().rules();
+        let rules = process.expect("the member is running").node.auth().rules();
         let client = self.clients.get(client);
         let with_user = client.filter(|it| it.group.work.has_users());
         let user = with_user.map_or(ROOT, |client| client.user);
@@ -208,7 +212,8 @@ impl World {
         }
     }
 
-    /// Whether a user may read a range at a member, as the member decides it and the model does.
+    /// Returns the member's decision on whether `identity` may read the range, after checking it
+    /// against the reference model.
     pub(super) fn check_read_permission(
         &mut self,
         member: MemberId,
@@ -219,7 +224,7 @@ impl World {
             return Ok(Ok(()));
         }
         let process = self.machines[&member].process.as_ref();
-        let node = &process.expect("a running member").node;
+        let node = &process.expect("the member is running").node;
         let rules = node.auth().rules();
         let expected = self.ledger.model().auth_at(node.applied().0);
         let range = (&request.key[..], &request.range_end[..]);
@@ -231,8 +236,9 @@ impl World {
         Ok(decided)
     }
 
-    /// A member has decided whether a user may see or renew leases. Only where nothing was applied meanwhile is it known
-    /// which keys they had then.
+    /// Checks a member's lease permission decision against the reference model. The check is
+    /// skipped unless the member had applied the whole committed log before this step, because the
+    /// lease's keys at decision time are otherwise unknown.
     pub(super) fn check_lease_permission(
         &mut self,
         member: MemberId,
@@ -241,7 +247,7 @@ impl World {
         result: &Result<Response, RequestError>,
     ) -> Result<(), Violation> {
         let process = self.machines[&member].process.as_ref();
-        if process.expect("a running member").applied_before != self.ledger.last() {
+        if process.expect("the member is running").applied_before != self.ledger.last() {
             return Ok(());
         }
         let caller = AuthCaller {
@@ -259,13 +265,14 @@ impl World {
         )
     }
 
-    /// The rules that a member goes by, and what it would say to every user about some keys.
+    /// Checks a member's auth state against the reference model, including each user's read
+    /// permission for a sample of keys and ranges.
     pub(super) fn audit_auth(&mut self, member: MemberId) -> Result<(), Violation> {
         if !self.options.load.has_auth() {
             return Ok(());
         }
         let process = self.machines[&member].process.as_ref();
-        let node = &process.expect("a running member").node;
+        let node = &process.expect("the member is running").node;
         let rules = node.auth().rules();
         let expected = self.ledger.model().auth_at(node.applied().0);
         let facts = &mut self.facts;

@@ -1,8 +1,9 @@
-//! Backups: clients that take an image of all data, slowly, while everything goes on.
+//! Simulates slow backup downloads that run concurrently with the workload.
 //!
-//! The node answers with rows that are pinned, and the image is made of them while it is sent. Here that is when the
-//! client has the last of it: whatever was written and compacted meanwhile, it must be what the log makes up to its
-//! index. Where the process ends before, the client has nothing.
+//! The node responds to a backup request with a pinned view of its store, and the server encodes
+//! the snapshot while sending it. The simulator encodes it at the end of the download. Despite any
+//! writes and compactions in between, the snapshot must match the committed log at its index. If
+//! the process exits first, the client receives nothing.
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{CheckpointError, SharedJob};
@@ -12,13 +13,13 @@ use quorate_core::types::{Index, MemberId, Revision};
 use super::{ProcessEvent, World};
 use crate::check::{Violation, durability, show};
 
-/// How long a client takes, about.
+/// The typical time that a client takes to download a backup.
 const DOWNLOAD_NS: u64 = 100_000_000;
-/// How much log is copied at a time.
+/// The maximum number of WAL bytes copied per request.
 const COPY_BYTES: u64 = 4_096;
 
 impl World {
-    /// A member sends an image to the client that asked for a backup.
+    /// Starts a client's backup download and schedules its completion.
     pub(super) fn begin_backup(&mut self, member: MemberId, job: SharedJob) {
         self.count("backup begun");
         let download_ns = self.backup_stream.with_tail(DOWNLOAD_NS);
@@ -26,7 +27,7 @@ impl World {
         self.schedule_in_process(self.now_ns + download_ns, member, event);
     }
 
-    /// The client has all of it.
+    /// Completes a backup download and verifies the snapshot's size and contents.
     pub(super) fn end_backup(
         &mut self,
         member: MemberId,
@@ -37,7 +38,7 @@ impl World {
         let (snapshot, bytes) = match stream_snapshot(job) {
             Ok(sent) => sent,
             Err(CheckpointError::Superseded) => {
-                // The member has another store now, which came from its leader; the client is told so.
+                // The member installed a snapshot from the leader, which aborts the backup.
                 self.count("backup ended by a snapshot");
                 return Ok(());
             }
@@ -58,7 +59,7 @@ impl World {
             )
         })?;
         self.count("backup taken");
-        // As in the server, the log from there on is copied as well.
+        // Like the server, also copy the WAL entries that follow the snapshot.
         let copy = Work::Copy {
             first: job.index().next(),
             last: Index(u64::MAX),
@@ -70,12 +71,13 @@ impl World {
         }
         self.trace_member_event("backup", member, index);
         if index < self.options.members {
-            return Ok(()); // It is being founded, or knows nothing yet.
+            return Ok(()); // The member has not applied the initial membership yet.
         }
         self.check_snapshot_contents(member, index, snapshot)
     }
 
-    /// The log's writer has copied what it was asked for: so many times.
+    /// Checks that the WAL writer made `requested` copies, and that each copy matches the member's
+    /// Raft log.
     pub(super) fn check_wal_copies(
         &mut self,
         member: MemberId,
@@ -97,12 +99,12 @@ impl World {
 
     fn compact_revision(&self, member: MemberId) -> Revision {
         let process = self.machines[&member].process.as_ref();
-        let node = &process.expect("a running member").node;
+        let node = &process.expect("the member is running").node;
         node.view().compact_revision()
     }
 }
 
-/// The image as it is sent, and how many bytes its outline says that it has.
+/// Encodes the job's snapshot. Returns its bytes and the size that the job announced in advance.
 pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
     let outline = job.stream_header()?;
     let mut snapshot = Vec::new();

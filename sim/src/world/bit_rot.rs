@@ -1,11 +1,14 @@
-//! Rot under a member that runs: after a start it serves long values from its mapped files, and sees what changes there.
+//! Injects bit rot into the file-backed values of a running member.
+//!
+//! A member serves large values from memory-mapped files, so it sees corruption in those files
+//! without restarting.
 //!
 //! ```text
-//!   a sector rots ─► a borrowed value has another bit ─┬─► it is read: the member ends, and names the file
-//!                                                      └─► it is not: the member is stopped when everything heals
+//!   a bit flips in a file-backed value ─┬─► value is read: the member exits and names the file
+//!                                       └─► never read: the member restarts when faults heal
 //! ```
 //!
-//! The oracles judge such a member as any other, so that a wrong answer is a failure.
+//! The checkers treat this member like any other, so serving a corrupted value fails the run.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -15,14 +18,15 @@ use quorate_core::types::MemberId;
 use super::{Event, World};
 use crate::check::Violation;
 
-/// What a member says after the name of the file.
+/// The text that follows the file name in the panic message for a corrupted file-backed value.
 const CORRUPTION_MESSAGE: &str = "has changed on the disk";
 
-/// What it may name.
+/// The path prefixes of the files that can back a value.
 const BACKING_FILES: [&str; 2] = [DATABASE, "member/wal"];
 
 impl World {
-    /// Shows a member that this file has rotted. One member at a time: a panic does not tell whose it is.
+    /// Corrupts one of the member's values that is backed by the file at `path`. Only one member is
+    /// affected at a time, because a panic does not identify its member.
     pub(super) fn corrupt_file_backed_value(
         &mut self,
         number: usize,
@@ -46,13 +50,14 @@ impl World {
         }
     }
 
-    /// The member whose process may hold such a value.
+    /// Returns the member whose current process may hold a corrupted file-backed value.
     pub(super) fn member_with_bit_rot(&self) -> Option<MemberId> {
         let (member, incarnation) = self.rotted_process?;
         (self.machines[&member].incarnation == incarnation).then_some(member)
     }
 
-    /// An event that may be the end of that member.
+    /// Handles `event`, and treats a panic about a corrupted file-backed value as an exit of
+    /// `member`. Other panics propagate.
     pub(super) fn handle_with_bit_rot(
         &mut self,
         member: MemberId,

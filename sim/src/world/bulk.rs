@@ -1,4 +1,4 @@
-//! Clients that write, read and delete many keys at a time.
+//! The bulk workload: clients write, read and delete many keys per request.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -8,11 +8,11 @@ use super::clients::Client;
 use super::workload::{Call, delete, key, operation, txn};
 use crate::load::BULK_KEYS;
 
-/// Keys of one transaction, at most; etcd takes 128 operations.
+/// The maximum number of keys in one transaction, below etcd's limit of 128 operations.
 const TXN_KEYS_MAX: u64 = 100;
 
 impl Client {
-    /// Something about many keys.
+    /// Generates a write, delete or read that covers many keys.
     pub(super) fn sample_bulk_call(&mut self) -> Call {
         let parent = key(self.stream.below(self.group.keys));
         let first = self.stream.below(BULK_KEYS);
@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    /// Keys side by side, or with others in between.
+    /// Generates a transaction that puts `count` keys, either consecutive or evenly spaced.
     fn sample_bulk_put(&mut self, parent: &Bytes, first: u64, count: u64) -> pb::TxnRequest {
         let step = self.stream.between(1, 5);
         let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
@@ -63,10 +63,10 @@ impl Client {
     }
 }
 
-/// One of the keys below another one.
+/// Returns the key with this number under the prefix `parent`.
 fn child_key(parent: &Bytes, number: u64) -> Bytes {
     let mut key = parent.to_vec();
-    // Some of them differ late.
+    // Give some keys a long common prefix.
     let infix = if parent.ends_with(b"b") {
         "/further/down/the/tree"
     } else {

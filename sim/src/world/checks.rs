@@ -1,4 +1,5 @@
-//! What the oracles that follow the log of the whole cluster are told, turn by turn.
+//! Connects the simulation to the checkers: passes them each member's steps and responses, and the
+//! client history.
 
 use std::time::Duration;
 
@@ -25,11 +26,11 @@ use crate::random::{Purpose, Stream};
 use crate::record;
 use crate::trace::line;
 
-/// Images that are read again when they are written, in a million.
+/// The fraction of checkpoints that are read back and verified, in parts per million.
 const AUDIT_CHECKPOINT_PPM: u32 = 200_000;
 
 impl World {
-    /// A client asks for something that concerns a lease.
+    /// Informs the lease checker that a client has requested a renewal or revocation.
     pub(super) fn track_lease_call(&mut self, call: &Call) {
         match call {
             Call::Renew(lease) => self.leases.on_renewal_requested(self.now_ns, *lease),
@@ -42,14 +43,15 @@ impl World {
         }
     }
 
-    /// A member has taken a turn, and before it had applied everything up to `before`.
+    /// Runs the lease and duplicate request checks after a node step. `before` is the member's
+    /// applied index before the step.
     pub(super) fn check_leases_after_step(
         &mut self,
         member: MemberId,
         before: u64,
     ) -> Result<(), Violation> {
         let machine = &self.machines[&member];
-        let process = machine.process.as_ref().expect("a running member");
+        let process = machine.process.as_ref().expect("the member is running");
         self.leases.on_rate(machine.clock.rate());
         let first_recovered_index = |id: u64| {
             let mut machines = self.machines.iter();
@@ -74,7 +76,7 @@ impl World {
             .check_keys(&mut self.facts, &self.ledger, member, span, &view)
     }
 
-    /// A member refuses a request.
+    /// Checks that a member was allowed to fail this request with `error`.
     pub(super) fn check_error_response(
         &mut self,
         member: MemberId,
@@ -82,7 +84,7 @@ impl World {
         error: &RequestError,
     ) -> Result<(), Violation> {
         if *error == RequestError::Stopped && self.is_removed(member) {
-            return Ok(()); // It says so to all waiting clients, and ends.
+            return Ok(()); // A removed member fails all pending requests and exits.
         }
         let kind = match &open.call {
             Call::Propose(request) => request_kind(request),
@@ -105,7 +107,8 @@ impl World {
         contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
 
-    /// A member answers a request that it has not refused: its time must not be over by the member's own clock.
+    /// Checks that a successful response came before the request timeout, as measured by the
+    /// member's clock.
     pub(super) fn check_response_in_time(
         &mut self,
         member: MemberId,
@@ -127,12 +130,13 @@ impl World {
             })
     }
 
-    /// After its turn a member owes no answer to a request whose time is over.
+    /// Checks that, after a node step, no pending request is past its timeout by more than one
+    /// tick.
     pub(super) fn check_pending_timeouts(&mut self, member: MemberId) -> Result<(), Violation> {
         let machine = &self.machines[&member];
-        let process = machine.process.as_ref().expect("a running member");
+        let process = machine.process.as_ref().expect("the member is running");
         let is_timed = |open: &&PendingRequest| open.has_timeout() && open.handled_at > Time(0);
-        // Tickets ascend.
+        // Tickets increase, so the first match is the oldest request.
         let Some(oldest) = process.pending.values().find(is_timed) else {
             return Ok(());
         };
@@ -150,8 +154,8 @@ impl World {
         })
     }
 
-    /// Whether a member says that it does not lead, although it has done so since it was asked, and had applied everything
-    /// of earlier terms.
+    /// Returns whether a `NotLeader` error is wrong: the member has been leader since the request
+    /// arrived, and had applied all entries from earlier terms.
     fn is_false_not_leader(
         &self,
         member: MemberId,
@@ -167,13 +171,15 @@ impl World {
             && last_applied.is_some_and(|last_applied| last_applied.entry.term == position.term)
     }
 
-    /// Whether a request got lost in a run in which nothing goes wrong, and leadership at most is handed over.
+    /// Returns whether a request timed out, or a leadership transfer failed, in a run whose only
+    /// faults are leadership transfers.
     fn is_unexplained_failure(&self, open: &PendingRequest, error: &RequestError) -> bool {
         let is_late = matches!(
             error,
             RequestError::Timeout | RequestError::TimeoutDueToLeaderFail
         );
-        // An election takes some ways and syncs, which must be short beside the time for it.
+        // A transfer needs several messages and fsyncs, so it is required to succeed only if those
+        // are fast compared with the election timeout.
         let election_ns = self.options.election().as_nanos() as u64;
         let step_ns = self.options.network.delay_ns.max(self.options.disk.sync_ns);
         let is_failed_transfer = matches!(open.call, Call::Transfer)
@@ -185,7 +191,8 @@ impl World {
             && self.options.is_fault_free()
     }
 
-    /// A member answers what only a confirmed leader may.
+    /// Checks that a linearizable read or a lease renewal was served only after a quorum confirmed
+    /// the leader.
     pub(super) fn check_leadership_confirmed(
         &mut self,
         member: MemberId,
@@ -236,7 +243,7 @@ impl World {
         }
     }
 
-    /// A member answers what concerns a lease.
+    /// Passes a successful lease grant or renewal to the lease checker.
     pub(super) fn check_lease_grant_or_renewal(
         &mut self,
         open: &PendingRequest,
@@ -260,7 +267,8 @@ impl World {
         }
     }
 
-    /// A member tells of leases. Without a leader it may list those that it knows of.
+    /// Checks the response to a lease listing or a time-to-live request. A member without a leader
+    /// may list stale leases.
     pub(super) fn check_lease_query(
         &mut self,
         member: MemberId,
@@ -276,7 +284,8 @@ impl World {
             Ok(Response::LeaseTimeToLive(response)) => {
                 let granted = self.leases.granted(response.id);
                 check_remaining_ttl(&mut self.facts, member, response, granted, self.now_ns)?;
-                // Only where nothing was applied meanwhile is it known which moment the keys are of.
+                // The attached keys can be checked only if this step applied no entries; otherwise
+                // the response's index is unknown.
                 if let Some(process) = process
                     && process.node.applied().0 == process.applied_before
                     && !self.corruption.is_altered(member)
@@ -299,7 +308,7 @@ impl World {
         )
     }
 
-    /// A member has written an image of its state: now and then it is read again.
+    /// Reads back and verifies a random sample of the checkpoints that members write.
     pub(super) fn audit_written_checkpoint(
         &mut self,
         member: MemberId,
@@ -315,7 +324,7 @@ impl World {
         }
     }
 
-    /// An image was written by a member or sent to it.
+    /// Checks that a checkpoint, snapshot or backup matches the committed log at `index`.
     pub(super) fn check_snapshot_contents(
         &mut self,
         member: MemberId,
@@ -331,7 +340,8 @@ impl World {
             .check(&mut self.facts, known, member, index, bytes)
     }
 
-    /// What a member's leadership, if it leads, has let into the log and what it has accepted in this turn.
+    /// Checks the membership changes that a leader proposed in this step, and the learner
+    /// promotions that it accepted.
     pub(super) fn check_membership_proposals(
         &mut self,
         member: MemberId,
@@ -339,7 +349,7 @@ impl World {
         promotions: &[Promotion],
     ) -> Result<(), Violation> {
         let process = self.machines[&member].process.as_ref();
-        let process = process.expect("a running member");
+        let process = process.expect("the member is running");
         let node = &process.node;
         if !node.is_leader() {
             return Ok(());
@@ -356,7 +366,7 @@ impl World {
         } in promotions
         {
             let is_response = |output: &Output| matches!(output, Output::Reply { ticket: it, .. } if it == ticket);
-            // Its time may have been over before.
+            // The request may already have timed out.
             let is_open = process.pending.contains_key(ticket);
             if is_open && !outputs.iter().any(is_response) {
                 self.raft
@@ -366,7 +376,8 @@ impl World {
         Ok(())
     }
 
-    /// What a member tells its transport last is where the others are now.
+    /// Checks that the last peer list that the node gave its transport matches the membership at
+    /// its applied index.
     pub(super) fn check_peer_list(
         &mut self,
         member: MemberId,
@@ -376,8 +387,11 @@ impl World {
             Output::Peers(peers) => Some(peers),
             _ => None,
         });
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let process = machine.process.as_mut().expect("a running member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let process = machine.process.as_mut().expect("the member is running");
         let had_peers = std::mem::replace(&mut process.has_reported_peers, true);
         let Some(reported) = reported else {
             let detail = || {
@@ -396,13 +410,13 @@ impl World {
         addresses.check_transport(&mut self.facts, member, applied, &reported.collect())
     }
 
-    /// The voters, as the member's Raft counts them.
+    /// Checks that the member's Raft configuration matches the committed log at its applied index.
     pub(super) fn check_configuration(&mut self, member: MemberId) -> Result<(), Violation> {
         let process = self.machines[&member].process.as_ref();
-        let node = &process.expect("a running member").node;
+        let node = &process.expect("the member is running").node;
         let applied = node.applied().0;
         if applied < self.options.members {
-            return Ok(()); // It is being founded, or knows nothing yet.
+            return Ok(()); // The member has not applied the initial membership yet.
         }
         let expected = self.raft.history.at(applied);
         configuration::check(
@@ -414,7 +428,7 @@ impl World {
         )
     }
 
-    /// A member has compared data.
+    /// Traces and checks the findings of a member's corruption check.
     pub(super) fn check_corruption_findings(
         &mut self,
         member: MemberId,
@@ -436,7 +450,7 @@ impl World {
             .on_compared(&mut self.facts, voters, member, findings)
     }
 
-    /// An alarm stands in the log.
+    /// Checks that a committed CORRUPT or NOSPACE alarm is justified.
     pub(super) fn check_alarm(
         &mut self,
         id: u64,
@@ -458,7 +472,8 @@ impl World {
         }
     }
 
-    /// A client begins an operation; those on registers are recorded.
+    /// Adds the start of an operation to the linearizability history, if the client belongs to the
+    /// register workload.
     pub(super) fn history_invoke(&mut self, number: usize, call: &Call) {
         if self.clients[number].group.work != Work::Register {
             return;
@@ -476,11 +491,11 @@ impl World {
             }
             _ => None,
         };
-        let operation = operation.expect("registers are put, read, swapped and deleted");
+        let operation = operation.expect("register clients only put, read, swap and delete");
         self.recorder.on_invoke(operation);
     }
 
-    /// It hears something, or gives up.
+    /// Adds an operation's response or timeout to the linearizability history.
     pub(super) fn history_complete(&mut self, number: usize, client_result: &ClientResult<'_>) {
         let now_ns = self.now_ns;
         self.recorder
@@ -493,7 +508,8 @@ impl World {
             });
     }
 
-    /// The run is over: what clients of registers saw is judged from outside.
+    /// Runs the black-box linearizability check on the register clients' history, at the end of the
+    /// run.
     pub(super) fn check_client_history(&mut self) -> Result<(), Violation> {
         let recorded = self.recorder.take();
         record::add(|record| record.registers = recorded.clone());

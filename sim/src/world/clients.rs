@@ -1,7 +1,8 @@
-//! Clients: one operation at a time, at some member, with limited patience.
+//! Simulated closed-loop clients: each sends one request at a time to some member and waits for the
+//! response or a timeout.
 //!
-//! A client that gives up does not know what became of its operation. The oracles do: they judge each answer when it
-//! leaves the member, whether the client still listens or not.
+//! A client that times out does not learn the outcome of its operation. The checkers still do: they
+//! verify every response as it leaves the member, even if the client has stopped waiting.
 
 use std::collections::BTreeMap;
 
@@ -25,41 +26,42 @@ use crate::load::{Group, Target};
 use crate::random::{Purpose, Stream};
 use crate::trace::line;
 
-/// The client that settling asks with.
+/// The pseudo client index for the simulator's own requests, such as liveness probes.
 pub(super) const PROBE: usize = usize::MAX;
 
-/// One client.
+/// The state of one simulated client.
 pub(super) struct Client {
     pub(super) number: u64,
     pub(super) stream: Stream,
-    /// What it belongs to.
+    /// The workload group that configures this client.
     pub(super) group: Group,
-    /// Counts its operations.
+    /// The sequence number of the client's latest operation.
     pub(super) operation: u64,
-    /// What it does now, and where.
+    /// The operation in progress and the member that it was sent to.
     current: Option<(MemberId, Call)>,
-    /// The highest revision that it has seen.
+    /// The highest revision that the client has seen.
     pub(super) revision_seen: i64,
-    /// The mod revision that each key had when it was seen last.
+    /// The last mod revision that the client saw for each key.
     pub(super) mod_revisions: BTreeMap<Bytes, i64>,
-    /// Leases that it asked for, whatever became of them.
+    /// The IDs of all leases that the client has requested, whether or not they were granted or
+    /// still exist.
     pub(super) leases: Vec<i64>,
-    /// The key that a compare-and-swap chain goes on with.
+    /// The key that the client has just read and will compare-and-swap next.
     pub(super) cas_key: Option<Bytes>,
-    /// The user that it acts as, if its group has users.
+    /// The user that the client acts as in an auth workload.
     pub(super) user: &'static str,
-    /// Its lease, and what it does with it.
+    /// The client's session, in a lease, lock or election workload.
     pub(super) session: Option<Session>,
 }
 
-/// What a client hears.
+/// The result of an operation, as the client sees it.
 #[derive(Debug)]
 pub(super) enum ClientResult<'a> {
-    /// Its request went through the log, or the leader has answered it.
+    /// A successful response to any request other than a range read.
     Response(&'a Response),
-    /// It has read.
+    /// A successful response to a range read.
     Read(&'a pb::RangeResponse),
-    /// Nothing, or that it failed.
+    /// The operation failed or timed out.
     Failed,
 }
 
@@ -84,7 +86,8 @@ impl Client {
         self.stream.with_tail(self.group.think_ns)
     }
 
-    /// Takes an answer.
+    /// Updates the client's state with an operation's result. Returns a claim to verify if the
+    /// client now believes that it holds a lock or has won an election.
     fn on_result(
         &mut self,
         now_ns: u64,
@@ -97,7 +100,8 @@ impl Client {
                 if let Call::Read(request) = call
                     && request.revision == 0
                 {
-                    // It is not there, unless the answer says so.
+                    // Assume that the key is absent; `track_range_revisions` corrects this if the
+                    // response contains it.
                     self.mod_revisions.insert(request.key.clone(), 0);
                 }
                 self.track_range_revisions(response);
@@ -163,7 +167,7 @@ impl World {
         );
     }
 
-    /// The member that a client asks next.
+    /// Chooses the member that receives the client's next request.
     fn choose_member(&mut self, number: usize) -> MemberId {
         let leader = self.leader();
         let mut members = self.members();
@@ -179,7 +183,7 @@ impl World {
         *client.stream.pick(&members)
     }
 
-    /// The request arrives at the member, if that one runs.
+    /// Delivers a client's request to its member. The operation fails if the member is not running.
     pub(super) fn on_request_arrival(
         &mut self,
         number: usize,
@@ -204,8 +208,8 @@ impl World {
         }
     }
 
-    /// The member that answers what only a leader can: as in the server, the member that was asked passes it on to the
-    /// one that it takes for the leader.
+    /// Returns the leader to which `member` forwards a leader-only request, as the server does.
+    /// Returns `None` if the member is down, knows no leader or cannot reach it.
     fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
@@ -229,7 +233,7 @@ impl World {
         }
     }
 
-    /// A client knows more, and thinks about what to do next.
+    /// Passes an operation's result to the client and schedules its next operation.
     pub(super) fn finish_client_operation(
         &mut self,
         number: usize,
@@ -237,7 +241,7 @@ impl World {
         client_result: &ClientResult<'_>,
     ) -> Result<(), Violation> {
         let Some(client) = self.clients.get_mut(number) else {
-            return Ok(()); // Settling only wants to know that there is an answer.
+            return Ok(()); // Probes and the operator have no client state.
         };
         client.current = None;
         self.history_complete(number, client_result);
@@ -252,17 +256,19 @@ impl World {
         }
     }
 
-    /// Settling asks a member for a write and a read, and what leases it has.
+    /// Sends `member` a write, a linearizable read and a lease listing, to check that it serves
+    /// requests.
     pub(super) fn probe_member(&mut self, member: MemberId) {
         let number = self.now_ns;
         let read = crate::check::state::everything();
         for call in [probe_put(number), Call::Read(read), Call::Leases] {
             let submitted = self.submit(member, PROBE, number, call);
-            submitted.expect("nothing is answered at once");
+            submitted.expect("submitting a probe cannot violate a property");
         }
     }
 
-    /// A request reaches a running member.
+    /// Submits a request to a running member. Local reads are served immediately; other requests go
+    /// to the node's inbox.
     pub(super) fn submit(
         &mut self,
         member: MemberId,
@@ -290,14 +296,18 @@ impl World {
         self.track_lease_call(&call);
         let leader = self.leader();
         let size_bytes = self.size_for_quota(member);
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let process = machine.process.as_mut().expect("a running member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let process = machine.process.as_mut().expect("the member is running");
         let ticket = Ticket(process.ids.take());
         let (facts, ledger) = (&mut self.facts, &self.ledger);
         contract::check_id(facts, ledger, member, ticket.0, &process.recovered_entries)?;
         let request = match &call {
             Call::Propose(_) => {
-                // The header is the last field: it is the same whether it is encoded with the others or after them.
+                // Concatenated protobuf messages merge, and the header is the last field, so
+                // appending it gives the same bytes as encoding the whole request.
                 let header = pb::RequestHeader {
                     id: ticket.0,
                     username: identity.user.clone(),
@@ -307,7 +317,8 @@ impl World {
                     header: Some(header),
                     ..pb::InternalRaftRequest::default()
                 };
-                rest.encode(&mut encoded).expect("a vector grows");
+                rest.encode(&mut encoded)
+                    .expect("encoding into a Vec cannot fail");
                 Request::Propose(Bytes::from(encoded))
             }
             Call::Read(_) | Call::SerializableRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
@@ -349,14 +360,14 @@ impl World {
         Ok(())
     }
 
-    /// A hand-over of leadership, which is a request like any other.
+    /// Submits a leadership transfer request to `member`.
     pub(super) fn transfer_leadership(&mut self, member: MemberId) {
         self.count("leader transfer");
         let submitted = self.submit(member, PROBE, self.now_ns, Call::Transfer);
-        submitted.expect("nothing is answered at once");
+        submitted.expect("submitting a transfer cannot violate a property");
     }
 
-    /// A member answers.
+    /// Checks a member's response and delivers it to the client, if the client is still waiting.
     pub(super) fn on_reply(
         &mut self,
         member: MemberId,
@@ -372,8 +383,11 @@ impl World {
             )
         });
         self.record_response(member, ticket.0, &result);
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let process = machine.process.as_mut().expect("a running member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let process = machine.process.as_mut().expect("the member is running");
         let open = process.pending.remove(&ticket);
         let is_valid = open
             .as_ref()
@@ -392,7 +406,7 @@ impl World {
                 ),
             }
         })?;
-        let open = open.expect("a request that fits");
+        let open = open.expect("a valid response has a pending request");
         match &result {
             Ok(response) => {
                 self.cover_response(response);
@@ -417,7 +431,7 @@ impl World {
         let read_result;
         match &open.call {
             Call::Propose(request) => {
-                // Over the quota the client is told something else than the log has done.
+                // A write over the quota can be applied and still return a no-space error.
                 let was_applied =
                     is_no_space(&result) && self.check_no_space_error(member, ticket.0, request)?;
                 if !was_applied {
@@ -474,7 +488,8 @@ impl World {
         Ok(())
     }
 
-    /// A client believes that it holds a lock or an office.
+    /// Checks a client's belief that it holds a lock or has won an election against the committed
+    /// log.
     fn on_lock_acquired(
         &mut self,
         number: usize,
@@ -489,7 +504,9 @@ impl World {
             .on_acquired(&mut self.facts, &self.ledger, number as u64, entered)
     }
 
-    /// Only where nothing was applied meanwhile is it known which moment the list is of.
+    /// Checks a lease listing against the reference model. The check is skipped unless the member
+    /// had applied the whole committed log before this step, because the listing's index is
+    /// otherwise unknown.
     fn check_lease_list(
         &mut self,
         member: MemberId,
@@ -498,7 +515,7 @@ impl World {
         let process = self.machines[&member]
             .process
             .as_ref()
-            .expect("a running member");
+            .expect("the member is running");
         let last = self.ledger.last();
         let applied = self.raft.position(member).applied;
         if let Ok(Response::LeaseLeases(response)) = result
@@ -514,7 +531,7 @@ impl World {
     }
 }
 
-/// A client as the trace calls it.
+/// Returns the client's name in the trace.
 fn client_name(client: usize) -> String {
     match client {
         PROBE => "checker".to_owned(),
@@ -523,7 +540,7 @@ fn client_name(client: usize) -> String {
     }
 }
 
-/// An answer, in bytes.
+/// Encodes a response as bytes for the trace hash.
 fn digest(result: &Result<Response, RequestError>) -> Vec<u8> {
     match result {
         Ok(Response::Put(response)) => response.encode_to_vec(),
@@ -535,7 +552,7 @@ fn digest(result: &Result<Response, RequestError>) -> Vec<u8> {
     }
 }
 
-/// Whether this can be an answer to that.
+/// Returns whether `result` has the right type for `call`. An error is valid for any call.
 fn is_valid_response(call: &Call, result: &Result<Response, RequestError>) -> bool {
     let Ok(response) = result else { return true };
     match call {

@@ -1,5 +1,7 @@
-//! Which members pack their stores, and have values lent by their files, and when. Nothing is drawn for it: only rot shows
-//! where a value lies.
+//! Schedules value compression and offloading on simulated members.
+//!
+//! The schedule is derived from the seed without using a random stream. Where a value is stored is
+//! unobservable, except through bit rot.
 
 use quorate_core::mvcc::{Compressor, View};
 use quorate_core::replica::Offloader;
@@ -9,14 +11,15 @@ use super::machine::Process;
 use crate::disk::SimDisk;
 use crate::random::mix;
 
-/// From one packing of a member's store to the next, about.
+/// The average number of node steps between compression steps.
 const STEPS_PER_COMPRESSION: u64 = 16;
-/// One of so many runs has members that pack: opening all that they read takes a fifth of a run's time.
+/// One in this many runs enables compression. Decompression takes a fifth of such a run's time.
 const RUNS_PER_COMPRESSION: u64 = 4;
-/// In every second of those half of the values do not compress.
+/// One in this many runs also treats half of the values as incompressible, so that they become
+/// file-backed.
 const RUNS_PER_OFFLOAD: u64 = 2 * RUNS_PER_COMPRESSION;
 
-/// Those of a process that begins.
+/// Creates the compressor for a new process, and an offloader if this run uses file-backed values.
 pub(super) fn workers(
     seed: u64,
     view: &View,
@@ -30,7 +33,8 @@ pub(super) fn workers(
     (view.compressor().eager_skipping_half(), Some(offloader))
 }
 
-/// Lets them work in some turns, each of which has a number of its own.
+/// Runs the compressor and the offloader in a pseudorandom subset of node steps. `step_id` must
+/// differ for each step.
 pub(super) fn step(seed: u64, step_id: u64, process: &mut Process) {
     let is_enabled = mix(seed).is_multiple_of(RUNS_PER_COMPRESSION);
     if !is_enabled || !mix(seed ^ step_id).is_multiple_of(STEPS_PER_COMPRESSION) {
@@ -39,7 +43,8 @@ pub(super) fn step(seed: u64, step_id: u64, process: &mut Process) {
     process.compressor.step();
     if let Some(offloader) = &mut process.offloader {
         offloader.poll();
-        // More often than the packer, or no walk would end before the next checkpoint.
+        // Run more offloader steps than compressor steps, or no scan would finish before the next
+        // checkpoint.
         for _ in 0..STEPS_PER_COMPRESSION {
             if !offloader.step() {
                 break;

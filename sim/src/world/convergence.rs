@@ -1,20 +1,25 @@
-//! The end of a run: a part heals and must work, then everything heals and must be the same everywhere.
+//! The liveness and convergence checks that end a run, after the workload and the faults stop.
 //!
 //! ```text
-//!   Safety ──► (Liveness of a core, the rest as bad as it can be) ──► Settling ──► Imaging ──► Expiring ──► over
-//!                                                                         ▲           │
-//!                                                                         └───────────┘ power loss of all, if the run has that
+//!   FaultInjection ─► Converging ─► Converging ─► Checkpointing ─► ExpiringLeases ─► done
+//!                     (a quorum,    (all members)       │
+//!                      optional)        ▲               │ optional power loss on all machines
+//!                                       └───────────────┘
 //! ```
 //!
-//! A run in which a member's data were altered ends otherwise (`altering.rs`).
+//! Some runs first heal only a quorum, which must make progress while the other members stay
+//! faulty. A run with injected data corruption ends differently; see `data_corruption.rs`.
 //!
-//! Settled means: all members (of the core) run and have applied everything, each of them has answered a new write and a
-//! new linearizable read and told a watch of a change, a lease was granted (and has ended, of a core), one of them leads and has done so for a while, no request is without an answer, every watch
-//! has heard everything. In the end all states are equal, and so are the checkpoints that all members write, byte by byte;
-//! and the leases that are left, which are not renewed any more, end in time.
+//! The healed members have *converged* when:
 //!
-//! The core may be excused only if the disks prove that it cannot work: too many of them hold something that is not what
-//! was written there.
+//! - Each member is running, has applied the whole log and has no pending request.
+//! - Each member has served a new write, a new linearizable read and a watch event.
+//! - A probe lease was granted and, if only a quorum is healed, has expired.
+//! - The leader is stable, and every watch has received all of its events.
+//!
+//! Finally, all members must hold equal state and write byte-identical checkpoints, and the
+//! remaining leases must expire on time. The quorum check is waived only if too many disks are
+//! corrupted for a quorum to work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,59 +38,61 @@ use crate::network::LinkFault;
 use crate::record::{EventKind, EventLocation};
 use crate::trace::line;
 
-/// The network's name for what makes those outside of the core ill.
+/// The fault index under which the network tracks the link faults of members outside the healed
+/// quorum.
 const UNHEALED_FAULT: usize = usize::MAX;
-/// The links of a slow member take about this long at most. A read then needs longer than a member waits before it asks
-/// anew, and less than a client waits: it takes four such ways, each with its tail.
+/// The approximate latency cap for the links of a member that stays slow. A read crosses four such
+/// links, each with a long tail, so it outlasts the member's retry interval but not the client's
+/// timeout.
 const SLOW_NS_MAX: u64 = 100_000_000;
-/// Leases from this number on are asked for by settling.
+/// The base for the IDs of probe leases, above any ID that clients use.
 const PROBE_LEASES: i64 = 1 << 40;
-/// How often it is looked at.
+/// The interval between convergence checks.
 pub(super) const POLL_NS: u64 = 100_000_000;
 
-/// Where a run stands.
+/// The current phase of a run.
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
-    /// Load and faults together.
+    /// The workload runs while faults are injected.
     FaultInjection,
-    /// Healed, and judged.
+    /// The faults have healed, and the healed members must converge.
     Converging {
-        /// The members that must work: all, or the core.
+        /// The members that must converge: all members, or a quorum.
         healed: BTreeSet<MemberId>,
-        /// Whether it is a core.
+        /// Whether only a quorum is healed, while the other members stay faulty.
         is_partial: bool,
-        /// It must have settled by then.
+        /// The time by which the members must have converged.
         deadline_ns: u64,
-        /// The leader, and since when.
+        /// The current leader, and the time at which it was first observed.
         leader: (Option<MemberId>, u64),
-        /// What each member has answered since: (writes, reads).
+        /// The number of (writes, reads) that each member has served in this phase.
         served: BTreeMap<MemberId, (u64, u64)>,
-        /// A lease that must be granted, and by a core alone be ended.
+        /// The ID of the probe lease. It must be granted and, if `is_partial` is set, also expire.
         lease: i64,
-        /// Whether the power loss at the end is over, or there is none.
+        /// Whether this is the last round, which no power loss follows.
         is_final: bool,
     },
-    /// A member's data were altered: it must be found.
+    /// A member's data was silently corrupted, and the cluster must detect it.
     DetectingCorruption {
-        /// By then.
+        /// The time by which the corruption must be detected.
         deadline_ns: u64,
-        /// What was done to bring it to light.
+        /// The number of detection steps taken so far.
         steps: u64,
-        /// What the members have answered.
         probes: ProbeResults,
     },
-    /// All members write a checkpoint.
+    /// All members write a checkpoint, so that the files can be compared.
     Checkpointing {
-        /// They must have done so by then.
+        /// The time by which all checkpoints must be written.
         deadline_ns: u64,
-        /// As in `Settling`.
+        /// Whether this is the last round, which no power loss follows.
         is_final: bool,
     },
-    /// The leases that are left end.
+    /// The run waits for the remaining leases to expire.
     ExpiringLeases {
-        /// The leader, and since when; a new one begins their time anew.
+        /// The current leader, and the time at which it was first observed. A new leader restarts
+        /// the lease timers.
         leader: (Option<MemberId>, u64),
-        /// They must have ended by then, whoever leads.
+        /// The time by which all leases must have expired, regardless of leader changes.
         deadline_ns: u64,
     },
 }
@@ -95,7 +102,7 @@ impl World {
         matches!(self.phase, Phase::FaultInjection)
     }
 
-    /// Load and faults end.
+    /// Stops the workload and all faults, and starts the first recovery phase.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.trace.event(self.now_ns, &[9], &[], || {
             line("all", "workload and faults stop", "")
@@ -108,7 +115,10 @@ impl World {
         self.heal_network();
         let members = self.members();
         for &member in &members {
-            let machine = self.machines.get_mut(&member).expect("a member");
+            let machine = self
+                .machines
+                .get_mut(&member)
+                .expect("the member has a machine");
             machine.disk_delay_factor = 1;
             machine.disk.heal();
             if machine.is_paused {
@@ -127,7 +137,8 @@ impl World {
         Ok(())
     }
 
-    /// A core that has a quorum must work, whatever becomes of the rest.
+    /// Heals a random quorum and keeps the other members faulty. The quorum must make progress on
+    /// its own.
     fn heal_quorum(&mut self, members: &[MemberId]) -> Result<(), Violation> {
         let quorum = members.len() / 2 + 1;
         let mut candidates: Vec<_> = self.intact_members(members).collect();
@@ -160,13 +171,15 @@ impl World {
         Ok(())
     }
 
-    /// Whether these have a quorum by whatever configuration any of them goes by. A change of members binds those that
-    /// have applied it: one that has not elects by the members before, and a voter that was just promoted counts for
-    /// nothing there.
+    /// Returns whether `healed` is a quorum in every configuration that one of its members may be
+    /// using.
+    ///
+    /// A membership change takes effect on a member only when it is applied. A lagging member still
+    /// holds elections under the old configuration, in which a newly promoted voter does not count.
     pub(super) fn has_quorum(&self, healed: &BTreeSet<MemberId>) -> bool {
         let oldest = healed.iter().map(|member| {
             let machine = &self.machines[member];
-            // One that begins anew goes by its checkpoint first.
+            // A restarting member begins with the configuration in its checkpoint.
             match &machine.process {
                 Some(process) => process.node.applied().0,
                 None => machine.checkpoint_index,
@@ -176,14 +189,14 @@ impl World {
         configurations.all(|members| members.have_quorum(|it| healed.contains(&it)))
     }
 
-    /// Those whose disks are as they should be.
+    /// Returns the members whose disks have no corrupted sectors.
     fn intact_members(&self, members: &[MemberId]) -> impl Iterator<Item = MemberId> {
         let is_intact = |member: &&MemberId| !self.machines[member].disk.is_corrupted();
         members.iter().filter(is_intact).copied()
     }
 
-    /// The cluster cannot be asked to work, since too many disks hold what was never written there. The proof is
-    /// looked at; then everything is repaired.
+    /// Skips the quorum liveness check because too many disks are corrupted. Verifies that claim,
+    /// then repairs all disks and heals all members.
     fn waive_liveness(&mut self) -> Result<(), Violation> {
         let members = self.members();
         let intact = self.intact_members(&members).count();
@@ -193,21 +206,25 @@ impl World {
         Ok(())
     }
 
-    /// A member outside of the core goes off, or is heard or hears no more, or only slowly.
+    /// Gives a member outside the healed quorum a lasting fault: a crash, a full or one-way
+    /// partition, or slow links.
     fn keep_faulty(&mut self, member: MemberId) {
         let others = self.members();
         let mut fault = self.heal_stream.below(5);
         if !self.options.pre_vote {
-            fault = fault.min(1); // One that hears badly, and campaigns without asking, deposes leader after leader.
+            fault = fault.min(1); // Without pre-vote, a half-connected member deposes every leader.
         }
         if self.machines[&member].disk.is_corrupted() {
-            fault = 0; // It might lead, and have nothing whole to send to a member of the core that is far behind.
+            fault = 0; // As leader, it could have no intact snapshot for a lagging follower.
         }
         let delay_factor = (SLOW_NS_MAX / self.options.network.delay_ns).clamp(1, 20);
         self.trace_member_event("stays outside of the core", member, fault);
         if fault == 0 {
             self.crash(member);
-            self.machines.get_mut(&member).expect("a member").is_off = true;
+            self.machines
+                .get_mut(&member)
+                .expect("the member has a machine")
+                .is_off = true;
             return;
         }
         self.power_on(member);
@@ -223,9 +240,12 @@ impl World {
         }
     }
 
-    /// A machine that is off is turned on, its disk repaired.
+    /// Allows the machine to run again. If its process is down, repairs its disk and restarts it.
     fn power_on(&mut self, member: MemberId) {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         machine.is_off = false;
         if machine.process.is_none() {
             machine.repair_disk();
@@ -240,13 +260,13 @@ impl World {
         }
     }
 
-    /// Everything heals.
+    /// Heals all members and starts waiting for them to converge.
     fn heal_all(&mut self) {
         let members = self.heal_network_and_disks();
         self.begin_convergence(members, false, !self.options.final_power_loss);
     }
 
-    /// Network and disks are as they should be, and all members are on.
+    /// Heals the network, repairs all disks and starts all stopped members. Returns the members.
     pub(super) fn heal_network_and_disks(&mut self) -> BTreeSet<MemberId> {
         self.trace.event(self.now_ns, &[12], &[], || {
             line("all", "all faults heal", "")
@@ -257,8 +277,12 @@ impl World {
         self.heal_network();
         let members: BTreeSet<_> = self.members().into_iter().collect();
         for &member in &members {
-            // A leader whose image is damaged has nothing to send to a follower that is far behind.
-            let machine = self.machines.get_mut(&member).expect("a member");
+            // Repair running members too: a leader with a corrupted checkpoint cannot send a
+            // snapshot to a lagging follower.
+            let machine = self
+                .machines
+                .get_mut(&member)
+                .expect("the member has a machine");
             machine.repair_disk();
             self.power_on(member);
         }
@@ -288,7 +312,7 @@ impl World {
         self.schedule(self.now_ns + POLL_NS, Event::CheckConvergence);
     }
 
-    /// Something was answered at a member.
+    /// Counts a write or read that `member` served during the convergence phase.
     pub(super) fn count_served(&mut self, member: MemberId, is_write: bool) {
         if let Phase::Converging { served, .. } = &mut self.phase {
             let (writes, reads) = served.entry(member).or_default();
@@ -296,7 +320,8 @@ impl World {
         }
     }
 
-    /// Looks whether it has settled. `false` when the run is over.
+    /// Runs the periodic check for the current recovery phase, and advances to the next phase when
+    /// it passes. Returns `false` when the run is over.
     pub(super) fn poll_convergence(&mut self) -> Result<bool, Violation> {
         self.track_leader();
         self.include_new_members();
@@ -350,7 +375,7 @@ impl World {
         self.request_final_checkpoints(self.convergence_deadline_ns(), is_final)
     }
 
-    /// Members that have joined since everything healed must work, too.
+    /// Requires members that joined after the faults healed to converge as well.
     fn include_new_members(&mut self) {
         let members: BTreeSet<_> = self.members().into_iter().collect();
         if let Phase::Converging {
@@ -382,7 +407,8 @@ impl World {
         Ok(true)
     }
 
-    /// Whether a member of the core refuses what its disk holds.
+    /// Returns whether a member of the healed quorum is down with a corrupted disk, and too few
+    /// intact disks remain to form a quorum.
     fn healed_quorum_is_corrupted(&self) -> bool {
         let Phase::Converging { healed, .. } = &self.phase else {
             return false;
@@ -397,7 +423,7 @@ impl World {
 
     fn track_leader(&mut self) {
         let now_ns = self.now_ns;
-        // A leader may well be outside of the core, as long as the core is served.
+        // The leader may be outside the healed quorum, as long as the quorum serves requests.
         let current = self.leader();
         if let Phase::Converging { leader, .. } | Phase::ExpiringLeases { leader, .. } =
             &mut self.phase
@@ -407,7 +433,8 @@ impl World {
         }
     }
 
-    /// All members have written a checkpoint at the same index: the files are the same.
+    /// Waits until all members have written a checkpoint at the same index, then checks that the
+    /// files are byte-identical. Returns `false` when the run is over.
     fn compare_final_checkpoints(
         &mut self,
         deadline_ns: u64,
@@ -442,7 +469,8 @@ impl World {
             self.schedule(self.now_ns + POLL_NS, Event::CheckConvergence);
             return Ok(true);
         }
-        // The log may have gone on between two checkpoints (a lease has ended): then they are written again.
+        // The log can advance between two members' checkpoints, for example when a lease expires.
+        // In that case, request new checkpoints.
         let index_of = |member| self.machines[member].checkpoint_index;
         let indexes: BTreeSet<_> = members.iter().map(index_of).collect();
         if indexes.len() > 1 {
@@ -479,7 +507,8 @@ impl World {
         Ok(true)
     }
 
-    /// No client renews any more, so that all leases end.
+    /// Checks that all leases expire on time now that no client renews them. Returns `false` once
+    /// all have expired.
     fn await_lease_expiry(&mut self, since_ns: u64, deadline_ns: u64) -> Result<bool, Violation> {
         let election_ns = self.options.election().as_nanos() as u64;
         let all_ended =
@@ -494,8 +523,8 @@ impl World {
         Ok(!all_ended)
     }
 
-    /// Asks each member that has not answered yet, or has not told of a change, for a write and a read; and one of them
-    /// for a lease.
+    /// Sends a write and a read to each healed member that has not yet served both and delivered a
+    /// watch event. Also requests the probe lease until it is granted.
     fn send_probes(&mut self) {
         let Phase::Converging {
             healed,
@@ -521,19 +550,20 @@ impl World {
             && let Some(member) = healed.into_iter().find(|it| self.can_be_probed(*it))
         {
             let submitted = self.submit(member, PROBE, self.now_ns, probe_grant(lease));
-            submitted.expect("nothing is answered at once");
+            submitted.expect("submitting a probe cannot violate a property");
         }
     }
 
-    /// Whether a member runs and has answered everything that settling has asked it.
+    /// Returns whether `member` is running and has no pending probe request.
     pub(super) fn can_be_probed(&self, member: MemberId) -> bool {
         let process = self.machines[&member].process.as_ref();
         let is_probe = |open: &PendingRequest| open.client == PROBE;
         process.is_some_and(|process| !process.pending.values().any(is_probe))
     }
 
-    /// The hash at a revision between the compact revision and the present; where nothing is left there, it says nothing
-    /// (core/src/mvcc/hash.rs).
+    /// Returns a revision halfway between the compact revision and the current revision, with its
+    /// hash. Returns `None` if no rows remain at that revision, because the hash then depends on
+    /// timing (core/src/mvcc/hash.rs).
     fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;
@@ -552,11 +582,11 @@ impl World {
             self.audit_content(member)?;
             self.audit_durable_wal(member)?;
             let machine = &self.machines[&member];
-            let process = machine.process.as_ref().expect("a running member");
+            let process = machine.process.as_ref().expect("the member is running");
             let view = process.node.view();
             let hash = view
                 .hash_kv(Revision(0))
-                .expect("the present can be hashed");
+                .expect("the current revision can be hashed");
             let ending = FinalState {
                 applied: self.raft.position(member).applied,
                 revision: view.revision().0,

@@ -1,5 +1,5 @@
-//! Counts what is worth reaching: the points of `crate::points` that nothing else counts. It looks and changes nothing
-//! but the counts.
+//! Counts the coverage points from `crate::points` that no other module counts. This code observes
+//! the run and never affects the cluster.
 
 use quorate_core::boundary::{Response, Write};
 use quorate_core::error::RequestError;
@@ -13,19 +13,19 @@ use crate::check::Violation;
 use crate::check::raft::Position;
 use crate::load::WatchStart;
 
-/// What is remembered to tell that something changed.
+/// Earlier observations, kept to detect transitions such as a leader change.
 #[derive(Debug, Default)]
 pub(super) struct CoverageState {
-    /// The member that became leader last.
+    /// The most recently elected leader.
     leader: Option<MemberId>,
-    /// The last committed index that was looked at.
+    /// The highest committed index that has been examined.
     committed: u64,
-    /// The client that entered the lock last, and the term then.
+    /// The client that last acquired a lock, and the Raft term at that time.
     lock: Option<(u64, u64)>,
 }
 
 impl World {
-    /// A member wants something written.
+    /// Counts a WAL write that overwrites existing log entries.
     pub(super) fn cover_write(&mut self, member: MemberId, write: &Write) {
         let last = self.raft.shadow(member).memory.last();
         let first = write.entries.first();
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// A member's position has changed.
+    /// Counts leader changes and newly committed entries after a node step.
     pub(super) fn cover_position(
         &mut self,
         member: MemberId,
@@ -59,7 +59,7 @@ impl World {
     }
 
     fn cover_committed(&mut self, index: u64, position: Position) -> Result<(), Violation> {
-        let committed = self.ledger.get(index).expect("it was committed");
+        let committed = self.ledger.get(index).expect("the index is committed");
         let entry = &committed.entry;
         let is_of_earlier_term = position.leads && entry.term < position.term;
         let request = committed
@@ -73,7 +73,8 @@ impl World {
             return Ok(());
         };
         if request.lease_revoke.is_some() {
-            // Clients' requests have even ids here, those of the members themselves odd ones.
+            // In simulation, client requests have even IDs and a member's own requests have odd
+            // IDs.
             let is_own = request
                 .header
                 .as_ref()
@@ -94,7 +95,7 @@ impl World {
         Ok(())
     }
 
-    /// A message is sent.
+    /// Counts rejected votes, pre-votes and appends.
     pub(super) fn cover_message(&mut self, message: &Message) {
         let kind = match message.kind() {
             Ok(MessageType::MsgVoteResp) => "vote refused",
@@ -107,7 +108,7 @@ impl World {
         }
     }
 
-    /// A member answers.
+    /// Counts a successful response by its type.
     pub(super) fn cover_response(&mut self, response: &Response) {
         match response {
             Response::Txn(response) if response.succeeded => self.count("txn succeeded"),
@@ -120,7 +121,7 @@ impl World {
         }
     }
 
-    /// A member answers that it does not.
+    /// Counts a failed request by its error.
     pub(super) fn cover_error(&mut self, call: &Call, error: &RequestError) {
         self.count("request refused");
         self.cover_auth_error(error);
@@ -130,7 +131,7 @@ impl World {
         }
     }
 
-    /// A user may not do what it wants to.
+    /// Counts a request that failed authentication or authorization.
     pub(super) fn cover_auth_error(&mut self, error: &RequestError) {
         match error {
             RequestError::PermissionDenied => self.count("user denied"),
@@ -142,7 +143,7 @@ impl World {
         }
     }
 
-    /// A client has entered a lock or an office.
+    /// Counts a lock or election that passes to another client in a later Raft term.
     pub(super) fn cover_lock_acquired(&mut self, client: u64) {
         let members = self.machines.keys();
         let term = members.map(|member| self.raft.position(*member).term).max();
@@ -153,7 +154,8 @@ impl World {
         }
     }
 
-    /// A watch begins at a member with this revision, or goes on if it had no start.
+    /// Counts a new watch by its start position. `start` is `None` for a resumed watch, and
+    /// `revision` is the member's current revision.
     pub(super) fn cover_watch(&mut self, start: Option<WatchStart>, next: i64, revision: i64) {
         let kind = match start {
             None => "watch resumed",

@@ -1,11 +1,12 @@
-//! A member whose data are not what the log makes, and what becomes of it.
+//! Injects silent data corruption into one member and checks that the cluster detects it.
 //!
-//! The alteration is what etcd's own tests do: the member is stopped, its image is written anew with one row changed,
-//! and it is started again. Nothing of the image shows that; only a comparison with the others can. From then on that
-//! member's answers are worth nothing, and so the run ends differently:
+//! As in etcd's own tests, the member is stopped, its checkpoint is rewritten with one row changed,
+//! and the member is restarted. The file stays valid, so only a hash comparison with other members
+//! can reveal the change. The member's responses can then no longer be checked, and the run ends
+//! with these steps instead of the usual convergence checks:
 //!
 //! ```text
-//!   heal ─► all have applied everything ─► a restart, a compaction ─► can a comparison see it? ─► CORRUPT ─► all refuse
+//!   heal ─► all members catch up ─► restart, compact ─► hashes differ? ─► CORRUPT ─► writes fail
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,27 +31,30 @@ use crate::plan::Alteration;
 use crate::random::Stream;
 use crate::trace::line;
 
-/// Where the altered image is written first.
+/// The temporary file to which the corrupted checkpoint is written.
 const TEMP_CHECKPOINT: &str = "member/snap/altered";
 const SNAP_DIRECTORY: &str = "member/snap";
-/// How often something is done before all comparisons must have seen what they can.
+/// The number of detection steps (checkpoint, restart, write, compaction) after which every
+/// corruption check has had a chance to find the mismatch.
 const DETECTION_STEPS: u64 = 4;
-/// The first of these steps that removes something.
+/// The index of the compaction step, which is the first detection step that can remove the
+/// corrupted row.
 const COMPACTION_STEP: u64 = 3;
 
-/// What members have answered since everything healed.
+/// The members' responses to probe requests since the faults healed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProbeResults {
-    /// The compaction that was asked for while nothing else went on.
+    /// The revision of the probe compaction, which ran while the cluster was otherwise idle.
     compacted: Option<Revision>,
-    /// Changes refused by those that know of the damage.
+    /// The number of writes that each member rejected because of the CORRUPT alarm.
     rejected_writes: BTreeMap<MemberId, u64>,
-    /// Reads answered.
+    /// The number of linearizable reads that each member served.
     served_reads: BTreeMap<MemberId, u64>,
 }
 
 impl World {
-    /// Something in a member's image changes, and the member starts with that. `false` if it has no image yet.
+    /// Changes one row in the member's checkpoint and restarts the member. Returns `false` if there
+    /// is no usable checkpoint yet or the rewrite fails.
     pub(super) fn corrupt_checkpoint(
         &mut self,
         number: usize,
@@ -64,7 +68,7 @@ impl World {
             return Ok(false);
         };
         let rows: Result<Vec<_>, _> = rows.collect();
-        let rows = rows.expect("an image that is whole");
+        let rows = rows.expect("the rows of an intact checkpoint are readable");
         let stream = self.fault_stream(number);
         let Some(rows) = alter_rows(rows, alteration, stream) else {
             return Ok(false);
@@ -81,7 +85,7 @@ impl World {
         Ok(replaced.is_ok())
     }
 
-    /// Everything heals, and a member holds what the log does not make.
+    /// Heals all faults and starts the phase in which the injected corruption must be detected.
     pub(super) fn begin_corruption_detection(&mut self) {
         self.heal_network_and_disks();
         self.phase = Phase::DetectingCorruption {
@@ -92,7 +96,8 @@ impl World {
         self.schedule(self.now_ns + POLL_NS, Event::CheckConvergence);
     }
 
-    /// Looks whether the alteration was found. `false` when the run is over.
+    /// Checks whether the injected corruption has been detected, and drives detection forward.
+    /// Returns `false` when the run is over.
     pub(super) fn poll_corruption_detection(
         &mut self,
         until_ns: u64,
@@ -109,13 +114,15 @@ impl World {
             .values()
             .any(|machine| machine.failed_initial_check);
         if let Some(missing) = self.pending_activity() {
-            // Those that do not start are found, and nothing can be asked of the rest.
+            // A member that fails its initial corruption check counts as detected, and the
+            // remaining members are then not required to make progress.
             self.facts
                 .expect("converge.live", !is_late || failed_start, || missing)?;
             return Ok(!is_late);
         }
-        // What a compaction would remove is found before. Earlier compactions may have been compared before the data were
-        // altered, and are not compared again.
+        // Wait for the full check to find the mismatch before the compaction can remove it. The
+        // hashes of earlier compactions may have been compared before the corruption, and are never
+        // compared again.
         if steps == COMPACTION_STEP && !failed_start {
             let difference = self.full_check_mismatch();
             if self.await_corrupt_alarm(is_late, difference)? {
@@ -144,7 +151,8 @@ impl World {
         Ok(waits)
     }
 
-    /// Whether there is something that a comparison must find, and has not found yet.
+    /// Returns whether to keep waiting for the CORRUPT alarm, which is the case if `difference`
+    /// describes a detectable mismatch. Fails if the deadline has passed.
     fn await_corrupt_alarm(
         &mut self,
         is_late: bool,
@@ -160,7 +168,8 @@ impl World {
         Ok(true)
     }
 
-    /// What is still to come before nothing changes any more.
+    /// Returns the reason why the cluster is not idle yet, or `None` if it has a leader and all
+    /// members have caught up.
     fn pending_activity(&self) -> Option<String> {
         if self.leader().is_none() {
             return Some("the cluster has no leader".to_owned());
@@ -184,8 +193,11 @@ impl World {
         })
     }
 
-    /// Lets each comparison look at what there is now. A member that compares before its start is started with all that
-    /// it has; and a compaction hashes all rows that are left, after a write that makes its revision a new one.
+    /// Runs the next step that exposes the corruption to the corruption checks.
+    ///
+    /// Steps 0 and 1 checkpoint and restart the corrupted members, so that the initial check covers
+    /// all of their data. Steps 2 and 3 write a new revision and compact at it, which hashes all
+    /// remaining rows.
     fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
         let Some(leader) = self.leader().filter(|it| self.can_be_probed(*it)) else {
             return Ok(());
@@ -225,7 +237,7 @@ impl World {
         Ok(())
     }
 
-    /// What the leader and the others hold.
+    /// Returns the leader's view of the store and the views of the other running members.
     fn views(&self) -> Option<(View, Vec<(MemberId, View)>)> {
         let leader = self.leader()?;
         let view = |member: MemberId| {
@@ -237,7 +249,8 @@ impl World {
         Some((view(leader)?, others.collect()))
     }
 
-    /// What the comparison of everything must find now, if it is switched on.
+    /// Describes the mismatch that the periodic full corruption check must find, if that check is
+    /// enabled.
     fn full_check_mismatch(&self) -> Option<String> {
         if self.options.comparisons.everything.is_zero() {
             return None;
@@ -245,7 +258,8 @@ impl World {
         let (own, others) = self.views()?;
         let hash = own.hash_kv(Revision(0)).ok()?;
         let differing = others.iter().find(|(_, other)| {
-            // A member that has compacted the leader's revision away refuses, and tells nothing of itself.
+            // A member that has compacted away the leader's revision returns only an error, so the
+            // leader cannot tell that it is ahead.
             let can_hash = other.hash_kv(hash.hash_revision).is_ok();
             let is_ahead = other.revision() > own.revision()
                 || other.compact_revision() > own.compact_revision();
@@ -259,7 +273,7 @@ impl World {
         })
     }
 
-    /// What the comparison of compactions must find now, if it is switched on.
+    /// Describes the mismatch that the compaction hash check must find, if that check is enabled.
     fn compaction_check_mismatch(&self) -> Option<String> {
         self.options.comparisons.compactions?;
         let (own, others) = self.views()?;
@@ -274,7 +288,8 @@ impl World {
         })
     }
 
-    /// Nothing else went on when the last compaction began: members must have its hash.
+    /// Describes the problem if no member has a hash for the probe compaction. That compaction ran
+    /// on an idle cluster, so it must have produced a hash.
     fn missing_compaction_hash(&self) -> Option<String> {
         self.options.comparisons.compactions?;
         let Phase::DetectingCorruption { probes, .. } = &self.phase else {
@@ -294,7 +309,8 @@ impl World {
         })
     }
 
-    /// CORRUPT is raised: all members know it, change nothing and answer reads.
+    /// Checks that, once CORRUPT is raised, every member reports the alarm, rejects writes and
+    /// serves reads. Returns `false` when the run is over.
     fn check_writes_rejected(&mut self, until_ns: u64) -> Result<bool, Violation> {
         let alarms = self.ledger.model().alarms();
         let last = self.ledger.last();
@@ -345,7 +361,8 @@ impl World {
         Ok(true)
     }
 
-    /// Whether too many members do not start beside data that differ from theirs, and none can lead the rest.
+    /// Returns whether the cluster has lost its quorum because members failed their initial
+    /// corruption check.
     fn lost_quorum_to_initial_checks(&self) -> bool {
         let (off, on): (BTreeSet<_>, BTreeSet<_>) = self
             .members()
@@ -380,7 +397,7 @@ impl World {
         Ok(())
     }
 
-    /// A member answers in a run that looks for altered data.
+    /// Counts a member's response to a probe during the corruption detection phase.
     pub(super) fn track_corruption_probe(
         &mut self,
         member: MemberId,
@@ -399,12 +416,13 @@ impl World {
                 let compaction = request.compaction.as_ref();
                 probes.compacted = compaction.map(|it| Revision(it.revision));
             }
-            // Before the alarm, by a member that has not heard of it, or for an unknown reason.
+            // Other results prove nothing: the member may not have applied the alarm yet.
             _ => {}
         }
     }
 
-    /// Before its start a member has been told these hashes: it may start exactly if none over the same rows differs.
+    /// Checks that a member starts if and only if no peer with the same compact revision reported a
+    /// different hash.
     pub(super) fn check_initial_hash_verdict(
         &mut self,
         member: MemberId,
@@ -463,20 +481,21 @@ fn replace_checkpoint(
     disk.sync_directory(SNAP_DIRECTORY)
 }
 
-/// The rows with one of them altered. `None` if there is none that could be.
+/// Returns `rows` with one live key corrupted, or `None` if there is no live key.
 fn alter_rows(mut rows: Vec<Row>, alteration: Alteration, stream: &mut Stream) -> Option<Vec<Row>> {
     let mut newest = BTreeMap::new();
     for (position, row) in rows.iter().enumerate() {
         let kv = KeyValue::decode(row.key_value.clone()).ok()?;
         newest.insert(kv.key.clone(), (position, row.tombstone));
     }
-    // What is there, so that it stays to be seen for a while.
+    // Choose a live key, so that compaction does not remove the corruption soon.
     let live = newest.values().filter(|(_, is_deleted)| !is_deleted);
     let live: Vec<_> = live.map(|(position, _)| *position).collect();
     if live.is_empty() {
         return None;
     }
-    // Of two the one that has not changed for longer, which will not change so soon.
+    // Of two random keys, take the one written less recently, which is less likely to be
+    // overwritten soon.
     let (one, other) = (*stream.pick(&live), *stream.pick(&live));
     let position = one.min(other);
     let row = &mut rows[position];
@@ -547,7 +566,7 @@ mod tests {
         ];
         let alter = |alteration| {
             let stream = &mut Stream::new(1, Purpose::Compare, 9);
-            alter_rows(rows.clone(), alteration, stream).expect("a key is there")
+            alter_rows(rows.clone(), alteration, stream).unwrap()
         };
         for alteration in Alteration::ALL {
             let altered = alter(alteration);

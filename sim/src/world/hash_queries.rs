@@ -1,12 +1,11 @@
-//! Members ask each other for the hashes of their data: for their nodes, which compare them now and then, and before
-//! they start.
+//! Simulates the peer `HashKV` requests of the periodic and initial corruption checks.
 //!
-//! As in the server each question is a call of its own beside the messages of Raft: it may be lost on both ways, comes
-//! late where the link is slow, and ends when patience does. Each hash is made of what its member holds when the
-//! question is with it.
+//! As in the server, each request is a separate call outside the Raft message stream. The request
+//! or its response can be lost or delayed by a link fault, and the whole query has a timeout. Each
+//! member hashes the data that it holds when it serves the request.
 //!
 //! ```text
-//!   wanted ─► own hash, if asked for ─► way there ─► hash ─► way back ─► all answered, or patience ends ─► compared
+//!   own hash (if needed) ─► requests ─► peers hash ─► all respond, or timeout ─► compare
 //! ```
 
 use std::collections::BTreeSet;
@@ -22,42 +21,44 @@ use super::{Event, ProcessEvent, World, name};
 use crate::check::{Violation, show};
 use crate::trace::line;
 
-/// How long a hash takes, about.
+/// The typical time to compute a hash.
 const HASH_NS: u64 = 200_000;
 
-/// Hashes that a member waits for.
+/// A member's pending query for its peers' hashes.
 pub(super) struct HashQuery {
     requester: MemberId,
     incarnation: u64,
-    /// The node's number of it; `None` before a start.
+    /// The node's ID for this query, or `None` for the initial check, which runs before the node
+    /// exists.
     node_query_id: Option<u64>,
-    /// The asker's own.
+    /// The requester's own hash, once computed.
     own: Option<Result<MemberHash, RequestError>>,
-    /// What the others are asked for; nothing if that follows from the own one.
+    /// The revision that the peers must hash, or `None` until the requester's own hash determines
+    /// it.
     revision: Option<Revision>,
-    /// Members that have not answered.
+    /// The peers that have not responded yet.
     pending: BTreeSet<MemberId>,
-    /// Members that have.
+    /// The responses received so far.
     peers: Vec<PeerHash>,
 }
 
-/// What happens to a question.
+/// One step of a hash query. The first field is the query's key in `World::hash_queries`.
 #[derive(Clone, Debug)]
 pub(super) enum HashQueryStep {
-    /// The asker goes about it.
+    /// The requester sends the query to its peers.
     Send(u64),
-    /// It comes to a member.
+    /// The request arrives at a peer.
     Arrive(u64, MemberId),
-    /// The member hashes what it has.
+    /// The peer computes its hash.
     ComputeHash(u64, MemberId),
-    /// What it says is back.
+    /// The peer's response arrives at the requester.
     Respond(u64, MemberId, Result<MemberHash, PeerHashError>),
-    /// The asker waits no longer.
+    /// The requester stops waiting for responses.
     TimeOut(u64),
 }
 
 impl World {
-    /// A node wants hashes.
+    /// Starts the hash query that a node requested with `Output::GatherHashes`.
     pub(super) fn gather_hashes(
         &mut self,
         requester: MemberId,
@@ -67,7 +68,7 @@ impl World {
     ) -> Result<(), Violation> {
         if revision.is_none() && !peers.is_empty() {
             let process = self.machines[&requester].process.as_ref();
-            let leads = process.expect("a running member").was_leader
+            let leads = process.expect("the member is running").was_leader
                 || self.raft.position(requester).leads;
             self.facts.expect("corruption.asked", leads, || {
                 format!(
@@ -96,14 +97,15 @@ impl World {
         Ok(())
     }
 
-    /// A member with data compares them before it takes part.
+    /// Starts the initial corruption check, in which a restarting member compares its hash with its
+    /// peers' hashes before it joins Raft.
     pub(super) fn start_initial_corruption_check(
         &mut self,
         requester: MemberId,
         startup: Box<StartupState>,
     ) {
         let view = startup.recovered.view();
-        let own = hash(&view, Revision(0)).expect("the present can be hashed");
+        let own = hash(&view, Revision(0)).expect("the current revision can be hashed");
         self.trace_hash(requester, own);
         let others = startup.recovered.members().into_iter();
         let others = others.map(|member| member.id).filter(|id| *id != requester);
@@ -116,7 +118,10 @@ impl World {
             pending: others.collect(),
             peers: Vec::new(),
         });
-        self.machines.get_mut(&requester).expect("a member").startup = Some(startup);
+        self.machines
+            .get_mut(&requester)
+            .expect("the member has a machine")
+            .startup = Some(startup);
         let send = Event::HashQuery(Box::new(HashQueryStep::Send(query_id)));
         self.schedule(self.now_ns, send);
     }
@@ -132,7 +137,7 @@ impl World {
         number
     }
 
-    /// A question goes on.
+    /// Executes one step of a hash query.
     pub(super) fn advance_hash_query(&mut self, step: HashQueryStep) -> Result<(), Violation> {
         match step {
             HashQueryStep::Send(query_id) => self.send_hash_query(query_id),
@@ -163,7 +168,7 @@ impl World {
         let requester = query.requester;
         if query.own.is_none() && query.revision.is_none() {
             let process = self.machines[&requester].process.as_ref();
-            let view = process.expect("a running member").node.view();
+            let view = process.expect("the member is running").node.view();
             let own = hash(&view, Revision(0));
             if let Ok(own) = own {
                 self.trace_hash(requester, own);
@@ -172,7 +177,7 @@ impl World {
             let query = self
                 .hash_queries
                 .get_mut(&query_id)
-                .expect("just looked at");
+                .expect("the query is pending");
             query.revision = own.as_ref().ok().map(|own| own.hash.hash_revision);
             query.own = Some(own);
         }
@@ -187,7 +192,7 @@ impl World {
         Ok(())
     }
 
-    /// Something makes its way from one member to another, or is lost.
+    /// Schedules `arrival` after the link's latency, unless the link is cut or drops the message.
     fn send_over_link(&mut self, from: MemberId, to: MemberId, arrival: Event) {
         let link = self.network.link_status(from, to);
         let is_lost = self.hash_query_stream.chance(link.loss_ppm);
@@ -225,9 +230,12 @@ impl World {
         let Some(query) = self.hash_queries.get(&query_id) else {
             return Ok(());
         };
-        let (requester, revision) = (query.requester, query.revision.expect("it was sent"));
+        let (requester, revision) = (
+            query.requester,
+            query.revision.expect("a sent query has a revision"),
+        );
         let process = self.machines[&member].process.as_ref();
-        let view = process.expect("a running member").node.view();
+        let view = process.expect("the member is running").node.view();
         let response = hash(&view, revision).map_err(|error| match error {
             RequestError::Compacted => PeerHashError::Compacted,
             _ => PeerHashError::FutureRevision,
@@ -238,7 +246,8 @@ impl World {
             self.check_hash(member, hashed)?;
         }
         let respond = HashQueryStep::Respond(query_id, member, response);
-        // A member that asks before its start has no process that could stand still.
+        // During the initial check the requester has no process yet, so the response bypasses the
+        // process's pause handling.
         let incarnation = self.machines[&requester].incarnation;
         let arrival = match self.machines[&requester].process {
             Some(_) => Event::Process {
@@ -252,12 +261,13 @@ impl World {
         Ok(())
     }
 
-    /// The hash that a member makes of its data is the one that others make of the same rows.
+    /// Checks that a member's hash equals the hashes that other members computed for the same
+    /// revisions.
     fn check_hash(&mut self, member: MemberId, hashed: MemberHash) -> Result<(), Violation> {
         let hash = hashed.hash;
         let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
         if self.corruption.is_altered(member) || !has_stable_hash {
-            return Ok(()); // Where nothing is left, etcd's hash depends on when it is made (core/src/mvcc/hash.rs).
+            return Ok(()); // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
         }
         self.hashes.record(&mut self.facts, member, hash)
     }
@@ -273,7 +283,8 @@ impl World {
         });
     }
 
-    /// All have answered, or the others are not waited for any longer.
+    /// Completes a query after the last response or the timeout, and passes the hashes to the
+    /// requester.
     fn finish_hash_query(&mut self, query_id: u64) -> Result<(), Violation> {
         let Some(mut query) = self.hash_queries.remove(&query_id) else {
             return Ok(());
@@ -301,24 +312,33 @@ impl World {
         Ok(())
     }
 
-    /// A member has compared its data with those of the others, and starts if they do not differ.
+    /// Completes the initial corruption check. The member starts if no peer's hash differs, and
+    /// otherwise exits and retries later.
     fn finish_initial_corruption_check(
         &mut self,
         member: MemberId,
         own: Option<Result<MemberHash, RequestError>>,
         peers: &[PeerHash],
     ) -> Result<(), Violation> {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let Some(startup) = machine.startup.take() else {
             return Ok(());
         };
-        let own = own.expect("it was made first").expect("the present");
+        let own = own
+            .expect("the initial check computes its own hash first")
+            .expect("the current revision can be hashed");
         let findings = compare_at_start(own.hash, peers);
         self.count("compared before the start");
         self.check_corruption_findings(member, &findings)?;
         let is_damaged = findings.iter().any(|finding| finding.kind.is_corruption());
         self.check_initial_hash_verdict(member, (own, peers), !is_damaged)?;
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         machine.failed_initial_check = is_damaged;
         if is_damaged {
             self.count("start refused: other data");

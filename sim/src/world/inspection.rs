@@ -1,7 +1,9 @@
-//! Inspections: everything that members hold, on their disks and in memory, against what the committed log makes.
+//! Full consistency checks of a member's disk and memory against the committed log, used to find
+//! the first bad event.
 //!
-//! A run can afford that only now and then, so it fails when damage is used, which may be long after it was done. An
-//! inspection draws nothing and leaves no event: the run goes on as if there had been none.
+//! A normal run can afford such checks only occasionally, so it often fails long after the damage
+//! occurred. An inspection samples no random values and adds no trace events, so it does not change
+//! the run.
 
 use std::fmt;
 
@@ -12,30 +14,30 @@ use super::machine::WalStage;
 use super::{Event, ProcessEvent, World};
 use crate::check::{Facts, Violation, durability, show, snapshot, state};
 
-/// What a step of a run was, as far as that tells which code has run.
+/// The kind of a simulation step, which identifies the code that the step ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {
-    /// A process began, and read its disk.
+    /// A process started and recovered from its disk.
     Start,
-    /// A node took its inputs.
+    /// A node processed its inputs.
     Turn,
-    /// The log was written.
+    /// Records were appended to the WAL.
     Append,
-    /// The log was synced.
+    /// The WAL was synced.
     Sync,
-    /// The disk refused a sync.
+    /// A WAL sync failed.
     FailedSync,
-    /// A checkpoint or a backup was written.
+    /// A checkpoint or backup was written.
     Image,
-    /// A snapshot arrived.
+    /// A snapshot arrived from the leader.
     Snapshot,
-    /// A watcher read its stream.
+    /// A watcher read from its watch stream.
     Pull,
-    /// Something outside of the members.
+    /// Any other step, such as a client or network event.
     Other,
 }
 
-/// With the function of the core that was called.
+/// Describes the step and names the core functions that it called.
 impl fmt::Display for StepKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -53,12 +55,12 @@ impl fmt::Display for StepKind {
 }
 
 impl World {
-    /// Events so far.
+    /// Returns the number of trace events so far.
     pub(crate) fn events(&self) -> u64 {
         self.trace.events()
     }
 
-    /// What the next step will be.
+    /// Returns the kind of the next step in the event queue.
     pub(crate) fn next_step_kind(&self) -> StepKind {
         match self.queue.peek() {
             Some(Event::Boot { .. }) => StepKind::Start,
@@ -84,7 +86,8 @@ impl World {
         }
     }
 
-    /// From the disk upwards: what is wrong there explains what is wrong in memory.
+    /// Checks a member's WAL, checkpoint and in-memory state. The disk comes first, because damage
+    /// there explains damage in memory.
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
         self.inspect_wal(member)?;
         if self.corruption.any_altered() {
@@ -114,7 +117,8 @@ impl World {
             .map_err(|it| it.with_summary("a power loss now would lose synced data"))
     }
 
-    /// The image that a power loss would leave is whole, and not older than the member believes.
+    /// Checks that the checkpoint that would survive a power loss is valid and at least as recent
+    /// as the checkpoint that the member relies on.
     fn inspect_checkpoint(&self, member: MemberId) -> Result<(), Violation> {
         let disk = &self.machines[&member].disk;
         let checkpoint = disk.durable_copy_of(DATABASE).read_file(DATABASE);
@@ -138,7 +142,7 @@ impl World {
             );
             return Err(Violation::new("durable.platter", detail));
         }
-        // A process may have ended between putting an image in its place and saying so.
+        // A process may have exited after renaming a checkpoint into place but before reporting it.
         let index = if has_process { expected } else { found };
         let Some(loaded) = loaded.filter(|_| is_durable) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Birth, crash and return of processes.
+//! The lifecycle of a member's process: startup, recovery, crashes, power loss and pauses.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +20,22 @@ use crate::options::Options;
 use crate::random::{Purpose, Stream, mix};
 use crate::trace::line;
 
-/// Restarts after which the platter is read once more, in a million.
+/// The fraction of restarts after which the durable WAL is verified, in parts per million.
 const AUDIT_DURABLE_PPM: u32 = 150_000;
 
-/// What a member begins with.
+/// The state that a member has loaded from its data directory, before its node starts.
 pub(super) struct StartupState {
     pub(super) recovered: Recovered,
     replica: Replica<SimDisk>,
-    /// What the log held, if there was one.
+    /// The recovered WAL contents, or `None` if the data directory was empty.
     wal_contents: Option<LogContents>,
-    /// Whether its end was torn, and was cut.
+    /// Whether recovery truncated a torn WAL tail.
     was_torn: bool,
 }
 
 impl World {
-    /// Starts a process on a machine that has none.
+    /// Opens the member's data directory and starts its process. Does nothing if the machine is
+    /// already running, is off, or has moved past `incarnation`.
     pub(super) fn boot(&mut self, member: MemberId, incarnation: u64) -> Result<(), Violation> {
         let machine = &self.machines[&member];
         let has_begun = machine.process.is_some() || machine.startup.is_some();
@@ -88,7 +89,7 @@ impl World {
         self.start(member, startup)
     }
 
-    /// A member that may take part does so.
+    /// Starts the member's node, after it has passed any initial corruption check.
     pub(super) fn start(
         &mut self,
         member: MemberId,
@@ -96,7 +97,11 @@ impl World {
     ) -> Result<(), Violation> {
         self.start_process(member, startup);
         let process = self.machines[&member].process.as_ref();
-        let applied = process.expect("it was started").node.applied().0;
+        let applied = process
+            .expect("the process was just started")
+            .node
+            .applied()
+            .0;
         self.checkpoints.on_checkpoint(member, applied);
         self.schedule_step(member, self.now_ns + 1_000);
         if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
@@ -105,7 +110,8 @@ impl World {
         Ok(())
     }
 
-    /// What the server's bootstrap does: the log and the image that are there, or a new log.
+    /// Recovers from the existing WAL and checkpoint, or creates a new WAL, as the server does at
+    /// startup.
     fn open_data_directory(&self, member: MemberId) -> Result<StartupState, OpenError> {
         let lease = self.lease_config();
         let disk = self.machines[&member].disk.clone();
@@ -139,7 +145,6 @@ impl World {
         })
     }
 
-    /// What leases go by.
     pub(super) fn lease_config(&self) -> lease::Config {
         let Options {
             tick,
@@ -149,7 +154,8 @@ impl World {
         lease::Config::new(tick, election_ticks, self.lease_checkpoints)
     }
 
-    /// A member without a log.
+    /// Returns the state of a member without any log entries: empty if it joins an existing
+    /// cluster, otherwise the initial membership.
     fn initial_state(&self, member: MemberId, lease: lease::Config) -> Recovered {
         if self.machines[&member].joins {
             return Recovered::joining(lease);
@@ -161,7 +167,10 @@ impl World {
         let now_ns = self.now_ns;
         if self.options.clocks.forget {
             self.count("wall clock began anew");
-            let machine = self.machines.get_mut(&member).expect("a member");
+            let machine = self
+                .machines
+                .get_mut(&member)
+                .expect("the member has a machine");
             machine.clock.reset_wall(now_ns);
         }
         let machine = &self.machines[&member];
@@ -176,7 +185,10 @@ impl World {
             first..first + log.entries.len() as u64
         });
         let (config, log) = (self.node_config(member, ids_begin_ms), self.wal_options());
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let now = machine.clock.read(now_ns);
         let hub_config = HubConfig {
             response_bytes_max: self.options.load.watch_response_bytes_max,
@@ -242,13 +254,14 @@ impl World {
         }
     }
 
-    /// `kill -9`: what was written stays in the page cache.
+    /// Kills the process, like `kill -9`. Unsynced writes stay in the page cache.
     pub(super) fn crash(&mut self, member: MemberId) {
         self.trace_member_event("crashes", member, 0);
         self.end_process(member, SimDisk::crash);
     }
 
-    /// The machine loses its power, and comes back after a while.
+    /// Cuts the machine's power and schedules a restart. If the run's crash point covers all
+    /// machines, they all lose power.
     pub(super) fn lose_power(&mut self, member: MemberId) -> Result<(), Violation> {
         self.power_off(member);
         self.boot_later(member);
@@ -262,15 +275,15 @@ impl World {
         Ok(())
     }
 
-    /// The machine loses its power, and stays off until it is turned on.
+    /// Cuts the machine's power without scheduling a restart.
     pub(super) fn power_off(&mut self, member: MemberId) {
         self.count("power lost");
         self.trace_member_event("loses power", member, 0);
         self.end_process(member, SimDisk::lose_power);
     }
 
-    /// Something on the disk is not what was written there, and the member has seen it: it ends, or does not begin. It
-    /// stays so until the disk is repaired.
+    /// Stops a member that has detected disk corruption, while running or at startup. The member
+    /// stays down until its scheduled disk repair.
     pub(super) fn exit_on_corruption(&mut self, member: MemberId, reason: &str) {
         self.trace
             .event(self.now_ns, &[11, member.0], reason.as_bytes(), || {
@@ -280,7 +293,10 @@ impl World {
         self.end_process(member, SimDisk::crash);
         let now_ns = self.now_ns;
         let restart_ns = self.options.restart_ns;
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let at_ns = now_ns + machine.restart_stream.with_tail(4 * restart_ns);
         let incarnation = machine.incarnation;
         self.schedule(
@@ -292,7 +308,7 @@ impl World {
         );
     }
 
-    /// A member's disk is repaired, and the member started again.
+    /// Repairs a stopped member's disk and restarts the member.
     pub(super) fn repair(&mut self, member: MemberId, incarnation: u64) {
         let machine = &self.machines[&member];
         if machine.incarnation != incarnation || machine.process.is_some() || machine.is_off {
@@ -300,7 +316,7 @@ impl World {
         }
         self.machines
             .get_mut(&member)
-            .expect("a member")
+            .expect("the member has a machine")
             .repair_disk();
         self.count("disk repaired");
         self.trace_member_event("has its disk repaired", member, 0);
@@ -313,12 +329,17 @@ impl World {
         );
     }
 
-    /// The disk has failed, and the member ends, as it must. Either its machine is started anew, or the process alone: that
-    /// one finds what the page cache holds, and takes it for what is on the platter.
+    /// Stops a member after a disk error and schedules a restart.
+    ///
+    /// In half of the cases only the process restarts, not the machine. The new process then reads
+    /// data from the page cache that may never have become durable.
     pub(super) fn exit_on_disk_error(&mut self, member: MemberId) -> Result<(), Violation> {
         self.count("stopped by its disk");
         self.trace_member_event("stops: its disk has failed", member, 0);
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         machine.disk.set_capacity(None);
         if machine.restart_stream.chance(500_000) {
             self.count("started again on a page cache that its disk does not have");
@@ -331,7 +352,10 @@ impl World {
     }
 
     fn end_process(&mut self, member: MemberId, reopen_disk: impl FnOnce(&SimDisk) -> SimDisk) {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let process = machine.process.take();
         machine.incarnation += 1;
         machine.startup = None;
@@ -349,16 +373,19 @@ impl World {
         }
     }
 
-    /// A process ends that has not taken part yet; it is started again later.
+    /// Stops a process whose node has not started yet, and schedules another attempt.
     pub(super) fn abort_startup(&mut self, member: MemberId) {
         self.end_process(member, SimDisk::crash);
         self.boot_later(member);
     }
 
-    /// A process is started on the machine after a while.
+    /// Schedules a restart of the member after a random delay.
     pub(super) fn boot_later(&mut self, member: MemberId) {
         let restart_ns = self.options.restart_ns;
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let after_ns = machine.restart_stream.with_tail(restart_ns);
         let incarnation = machine.incarnation;
         self.schedule(
@@ -370,15 +397,21 @@ impl World {
         );
     }
 
-    /// Lets a process stand still.
+    /// Pauses the member's process, like `SIGSTOP`.
     pub(super) fn pause(&mut self, member: MemberId) {
         self.trace_member_event("is paused", member, 0);
-        self.machines.get_mut(&member).expect("a member").is_paused = true;
+        self.machines
+            .get_mut(&member)
+            .expect("the member has a machine")
+            .is_paused = true;
     }
 
-    /// Lets it go on: everything that was due happens now.
+    /// Resumes a paused process and schedules all events that became due during the pause.
     pub(super) fn resume(&mut self, member: MemberId) {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         machine.is_paused = false;
         for event in std::mem::take(&mut machine.deferred) {
             self.schedule_in_process(self.now_ns, member, event);

@@ -1,4 +1,5 @@
-//! Which members are connected, as their transports would tell them: strict checks of changes of the members go by it.
+//! Simulates the transport's peer connectivity reports, on which the strict reconfiguration check
+//! depends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,19 +15,21 @@ use super::{Event, World};
 use crate::check::Violation;
 use crate::check::strict::{self, Voter};
 
-/// How often links are looked at.
+/// The interval between polls of the link states.
 const POLL_NS: u64 = 100_000_000;
-/// Whoever has been linked for longer is connected (etcd's `HealthInterval`).
+/// A peer counts as connected once its link has been up for longer than this (etcd's
+/// `HealthInterval`).
 const CONNECTED_AFTER: Duration = Duration::from_secs(5);
 
-/// The links of a member that are up, with the time by its clock at which it heard so.
+/// A member's active peer links, each with the local time at which the member learned that it was
+/// up.
 #[derive(Debug, Default)]
 pub(super) struct PeerLinks {
     up: BTreeMap<MemberId, Time>,
 }
 
 impl PeerLinks {
-    /// The member takes an input, which may tell it of a link.
+    /// Updates the active links if `input` reports peer activity.
     pub(super) fn on_input(&mut self, input: &Input, now: Time) {
         if let Input::PeerActivity { member, is_active } = input {
             match is_active {
@@ -37,7 +40,8 @@ impl PeerLinks {
     }
 }
 
-/// Why a member must refuse this request for want of links or of members that have started, if it must.
+/// Returns the error with which the strict reconfiguration check must reject `request`, if too few
+/// voters are connected or started.
 pub(super) fn expected_rejection(
     member: MemberId,
     request: &Request,
@@ -64,7 +68,7 @@ pub(super) fn expected_rejection(
 }
 
 impl World {
-    /// Tells each member which links have come up or gone down since the last look.
+    /// Notifies each running member of the links that have gone up or down since the last poll.
     pub(super) fn poll_links(&mut self) {
         let is_running = |member: &MemberId| {
             let machine = &self.machines[member];
@@ -74,7 +78,7 @@ impl World {
         let mut changes = Vec::new();
         for &observer in &running {
             let process = self.machines[&observer].process.as_ref();
-            let process = process.expect("a running member");
+            let process = process.expect("the member is running");
             let status = process.node.status();
             let listed = status.members.iter();
             let listed: BTreeSet<_> = listed.map(|member| MemberId(member.id)).collect();
@@ -96,7 +100,8 @@ impl World {
         self.schedule(self.now_ns + POLL_NS, Event::PollLinks);
     }
 
-    /// A member has answered a change of the members.
+    /// Checks a response to a membership change against the expected result of the strict
+    /// reconfiguration check.
     pub(super) fn check_member_change_response(
         &mut self,
         member: MemberId,

@@ -1,4 +1,4 @@
-//! A machine: its disk and clock, and the process on it while there is one.
+//! The state of a simulated machine: its disk, its clocks and the member process that runs on it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,154 +25,159 @@ use super::links::PeerLinks;
 use super::quota::SizeBeforeStep;
 use super::workload::Call;
 
-/// No disk operation takes longer.
+/// The maximum latency of a disk operation, not counting a stalled-disk fault.
 const DISK_NS_MAX: u64 = 3_000_000_000;
 
-/// One machine.
+/// A simulated machine that hosts one member.
 pub(super) struct Machine {
-    /// Its place in the list of members, from 1.
+    /// The member's 1-based number, as in the name `m1`.
     pub(super) number: u64,
     pub(super) disk: SimDisk,
     pub(super) clock: Clock,
     pub(super) timing: Stream,
-    /// Counts the snapshots that it was sent.
+    /// The number of snapshots that this machine has started to store.
     pub(super) snapshots_received: u64,
-    /// Counts processes; events of an earlier one are void.
+    /// Incremented whenever the process exits, so that events for an earlier process can be
+    /// dropped.
     pub(super) incarnation: u64,
     pub(super) process: Option<Process>,
-    /// What it will start with, once it has compared that with the others.
+    /// The recovered state, held here while the initial corruption check is in progress.
     pub(super) startup: Option<Box<StartupState>>,
-    /// It did not start last time, since the others hold other data.
+    /// Whether the member failed its most recent initial corruption check.
     pub(super) failed_initial_check: bool,
-    /// Its database before the present turn, where there is a quota.
+    /// The database size before the current node step. It is tracked only in runs with a quota.
     pub(super) size_before_step: SizeBeforeStep,
     pub(super) is_paused: bool,
-    /// What would have happened while it stood still.
+    /// Events that became due while the process was paused.
     pub(super) deferred: Vec<ProcessEvent>,
-    /// Its disk takes so many times as long.
+    /// The factor by which disk latency is multiplied.
     pub(super) disk_delay_factor: u64,
-    /// Its disk answers nothing before this.
+    /// The time until which a stalled disk blocks all operations.
     pub(super) stalled_until_ns: u64,
-    /// It stays off whatever happens, until everything heals.
+    /// Whether the machine must stay off until all faults heal.
     pub(super) is_off: bool,
-    /// It is gone for good.
+    /// Whether the machine is outside the cluster: permanently gone, or a replacement that has not
+    /// been added yet.
     pub(super) is_lost: bool,
-    /// It did not found the cluster, but joined it.
+    /// Whether the member joins an existing cluster instead of being an initial member.
     pub(super) joins: bool,
-    /// How long it stays off when it went off by itself.
+    /// Randomness for the delay before an automatic restart.
     pub(super) restart_stream: Stream,
-    /// Checkpoints written on it.
+    /// The number of checkpoints written on this machine.
     pub(super) checkpoints: u64,
-    /// The applied index of the last one.
+    /// The applied index of the last checkpoint written.
     pub(super) checkpoint_index: u64,
-    /// Snapshots of the leader installed on it.
+    /// The number of snapshots installed on this machine.
     pub(super) snapshots: u64,
 }
 
-/// A running member.
+/// The in-memory state of a running member, which is lost when it crashes.
 pub(super) struct Process {
     pub(super) node: Node,
     pub(super) replica: Replica<SimDisk>,
     pub(super) hub: Hub,
-    /// Packs all that is in its store.
+    /// Compresses the values in the member's store.
     pub(super) compressor: Compressor,
-    /// In runs where its files lend values.
+    /// Converts values to file-backed values, in runs that enable offloading.
     pub(super) offloader: Option<Offloader<SimDisk>>,
-    /// Inputs since the last turn.
+    /// Inputs waiting for the next node step.
     pub(super) inbox: Vec<Input>,
-    /// When the next turn is, if it is known.
+    /// The time of the next node step, if one is scheduled.
     pub(super) next_step_ns: Option<u64>,
-    /// When turns are queued, that one and others that will find nothing to do.
+    /// The times of all node steps in the event queue, including superseded steps that will do
+    /// nothing.
     pub(super) queued_steps_ns: Vec<u64>,
-    /// Work for the log's writer.
+    /// Work queued for the WAL writer.
     pub(super) wal_work: Vec<Work>,
     pub(super) wal_is_busy: bool,
-    /// Copies of the log that its writer is making.
+    /// The number of WAL copy requests in the writer's current batch.
     pub(super) wal_copies_requested: usize,
-    /// Whether its helper makes a segment.
+    /// Whether a WAL segment is being preallocated.
     pub(super) is_preallocating: bool,
-    /// The checkpoint that is to be written.
+    /// The checkpoint job that is waiting to be written.
     pub(super) checkpoint: Option<Box<Job>>,
-    /// Ids for the requests of clients.
+    /// The ID generator for client requests.
     pub(super) ids: RequestIds,
-    /// The entries after the snapshot that its log had when it began.
+    /// The index range of the entries that were recovered from the WAL at startup.
     pub(super) recovered_entries: Range<u64>,
-    /// Requests of clients that are not answered.
+    /// Client requests that have no response yet.
     pub(super) pending: BTreeMap<Ticket, PendingRequest>,
-    /// Promotions that wait until it has applied what it knew to be committed.
+    /// Learner promotions that wait for the member to apply everything that was committed when they
+    /// arrived.
     pub(super) promotions: Vec<Promotion>,
-    /// Its links to the others.
     pub(super) links: PeerLinks,
-    /// Whether it has told its transport where the others are.
+    /// Whether the node has given its transport a peer list.
     pub(super) has_reported_peers: bool,
-    /// The watcher of each stream.
+    /// The index of the watcher that owns each watch stream.
     pub(super) streams: BTreeMap<StreamId, usize>,
-    /// The highest revision that a local read has shown.
+    /// The revision of the last serializable read. Later reads must not go below it.
     pub(super) last_read_revision: i64,
-    /// The applied index before the present turn.
+    /// The applied index before the current node step.
     pub(super) applied_before: u64,
-    /// Whether it led before the present turn.
+    /// Whether the member was the leader before the current node step.
     pub(super) was_leader: bool,
-    /// Whether its disk was repaired under it: it may have read, and kept, what was wrong.
+    /// Whether the disk was repaired while this process was running. The process may still hold
+    /// corrupted data that it read earlier.
     pub(super) was_corrupted: bool,
 }
 
-/// A learner is to become a voter.
+/// A pending request to promote a learner to voter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Promotion {
     pub(super) ticket: Ticket,
     pub(super) learner: MemberId,
-    /// Looked at once this is applied.
+    /// The index that the member must apply before it decides on the promotion.
     pub(super) after: Index,
 }
 
-/// A request of a client that is not answered yet.
+/// A client request that awaits a response, with the state that checkers need from the time of its
+/// arrival.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRequest {
     pub(super) client: usize,
     pub(super) operation: u64,
     pub(super) call: Call,
-    /// The last committed index when it came.
+    /// The cluster's commit index when the request arrived.
     pub(super) commit_at_arrival: u64,
-    /// The user that asks.
+    /// The user that sent the request.
     pub(super) identity: Identity,
-    /// The newest term that had a leader then.
+    /// The highest term that had a leader when the request arrived.
     pub(super) latest_leader_term: u64,
-    /// The term in which the member itself led then.
+    /// The member's term when the request arrived, if the member was leader at that time.
     pub(super) own_leader_term: Option<u64>,
-    /// When it came.
+    /// The simulation time at which the request arrived.
     pub(super) arrived_ns: u64,
-    /// When the node took it, by the member's clock.
+    /// The member's local time when its node handled the request, or zero until then.
     pub(super) handled_at: Time,
-    /// How large the database of the member was then, where there is a quota.
+    /// The member's database size when the request arrived, or 0 in runs without a quota.
     pub(super) size_bytes: u64,
-    /// Why the member must refuse this change of the members, if it must.
+    /// The error with which the member must reject this membership change, if any.
     pub(super) expected_rejection: Option<RequestError>,
 }
 
 impl PendingRequest {
-    /// Whether it is given up when its time is over.
+    /// Returns whether the request timeout applies to this request.
     pub(super) fn has_timeout(&self) -> bool {
         match &self.call {
             Call::Checkpoint | Call::Backup | Call::Transfer | Call::ChangeMembers(_) => false,
-            // Once it is applied, it waits for its rows to go.
+            // After it is applied, a physical compaction waits for its rows to be deleted.
             Call::Propose(request) => !request.compaction.is_some_and(|it| it.physical),
             _ => true,
         }
     }
 }
 
-/// A step of the log's writer.
+/// A step of the simulated WAL writer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WalStage {
-    /// Takes all work and writes it.
+    /// Writes all queued work as one batch.
     Append,
-    /// Makes it durable and answers it.
+    /// Syncs the batch and reports its completion.
     Finish,
 }
 
 impl Machine {
-    /// Puts everything on the disk right.
+    /// Restores all corrupted sectors on the machine's disk.
     pub(super) fn repair_disk(&mut self) {
         if let Some(process) = &mut self.process {
             process.was_corrupted |= self.disk.is_corrupted();
@@ -180,7 +185,8 @@ impl Machine {
         self.disk.repair();
     }
 
-    /// Whether the process may find its data to be other than it should be.
+    /// Returns whether the process may encounter corrupted data, on its disk or from an earlier
+    /// read.
     pub(super) fn may_see_corruption(&self) -> bool {
         let was_corrupted = self
             .process
@@ -190,7 +196,8 @@ impl Machine {
     }
 
     pub(super) fn new(seed: u64, number: u64, options: &Options) -> Self {
-        // Each point leaves something else of what was not synced.
+        // Vary the disk's stream by crash point, so that different unsynced data survives in each
+        // run.
         let point = options.crash_point.map_or(0, |point| point.operation + 1);
         let disk = SimDisk::new(
             Stream::new(seed, Purpose::Disk, number + (point << 8)),
@@ -227,7 +234,8 @@ impl Machine {
         }
     }
 
-    /// When a disk operation is done that begins now and usually takes this long, and whether it stalls.
+    /// Samples the completion time of a disk operation that starts at `now_ns`. Also returns
+    /// whether the operation stalls.
     pub(super) fn disk_done_ns(
         &mut self,
         now_ns: u64,

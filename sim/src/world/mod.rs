@@ -1,14 +1,17 @@
-//! The world: one run, hand-stepped from event to event.
+//! The discrete-event simulation of one cluster run.
 //!
-//! It owns the queue of events, the machines, the network, the clients and the oracles, and carries out what nodes
-//! want done as the boundary says. No threads, no async: an event is taken, what it causes is queued, and the order of
-//! the queue (time, then number) is the only order there is.
+//! [`World`] owns the event queue, the machines, the network, the clients and the checkers, and
+//! executes each node's `Output` values as the server would. It uses no threads and no async code.
+//! Each step pops one event and queues the events that result from it, so the queue order (by time,
+//! then by insertion) determines everything.
 //!
 //! ```text
-//!   queue ──► event ──► machine: inbox ─turn─► Node ──► outputs ──► network, log writer, checkpoint, clients, watches
-//!     ▲                                                    │             │
-//!     └────────────────── later events ────────────────────┴─────────────┘            oracles look on everywhere
+//!   queue ──► event ──► inbox ──► Node ──► outputs ──► network, WAL writer, checkpoints,
+//!     ▲                                                clients, watches
+//!     └──────────────────── later events ◄─────────────────┘
 //! ```
+//!
+//! The checkers observe every stage of this loop.
 
 mod auth;
 mod backups;
@@ -86,13 +89,14 @@ use replace::Replacement;
 use snapshots::SnapshotTransfer;
 use watchers::Watcher;
 
-/// Events that a run may have; a run with more is one that does not end.
+/// The maximum number of events in a run. A run that exceeds it fails as non-terminating.
 const EVENTS_MAX: u64 = 3_000_000;
 
-/// Runs in which changes of the members are checked as servers do by default, in a million.
+/// The fraction of runs that enable the strict reconfiguration check (the server's default), in
+/// parts per million.
 const STRICT_RECONFIG_PPM: u32 = 600_000;
 
-/// One run.
+/// The complete state of one simulation run.
 pub struct World {
     seed: u64,
     options: Options,
@@ -100,148 +104,150 @@ pub struct World {
     now_ns: u64,
     queue: EventQueue<Event>,
     cluster: ClusterId,
-    /// The first members, as each of them is told.
+    /// The initial cluster configuration, which every initial member starts with.
     initial_members: Vec<MemberRecord>,
     machines: MemberMap<Machine>,
     network: Network,
     clients: Vec<Client>,
     watchers: Vec<Watcher>,
-    /// Members that are gone, and what becomes of their places.
+    /// The member replacements that have started, including finished ones.
     replacements: Vec<Replacement>,
-    /// How often the members have changed.
+    /// The number of membership changes observed so far.
     membership_changes_seen: usize,
-    /// The operator who looks after the quota, and the members that have still to raise the alarm.
+    /// Randomness for the simulated operator who handles NOSPACE alarms.
     operator_stream: Stream,
     owes_alarm: BTreeSet<MemberId>,
-    /// Hashes that members wait for, and how many they ever asked for.
+    /// The pending hash queries of corruption checks, by query number.
     hash_queries: BTreeMap<u64, HashQuery>,
     hash_query_count: u64,
     hash_query_stream: Stream,
-    /// Whether a leader has still to have everything compared before the cluster counts as one that works.
+    /// Whether a leader must still start a full corruption check before the cluster counts as
+    /// converged.
     awaits_corruption_check: bool,
-    /// How long clients take to have a backup.
+    /// Randomness for the time that clients take to download a backup.
     backup_stream: Stream,
-    /// Room for the inputs and outputs of a turn, which has nothing between two of them.
+    /// Reusable buffers for a node step's inputs and outputs. They are empty between steps.
     inputs: Vec<Input>,
     outputs: Vec<Output>,
     phase: Phase,
-    /// How often it was to settle.
+    /// The number of convergence phases that have started.
     convergence_rounds: i64,
     faults: Vec<FaultState>,
-    /// Faults whose beginning or end waits for something.
+    /// The plan indexes of the faults that are waiting for a condition to start or end.
     conditional_faults: Vec<usize>,
-    /// The last member, and its life, of which a borrowed value has rotted.
+    /// The (member, incarnation) of the last process in which bit rot hit a file-backed value.
     rotted_process: Option<(MemberId, u64)>,
-    /// Draws which members heal first.
+    /// Randomness for choosing which members heal first.
     heal_stream: Stream,
     audit_stream: Stream,
-    /// Draws which images are looked into.
+    /// Randomness for choosing which checkpoints are read back and verified.
     checkpoint_audit_stream: Stream,
-    /// What the oracles know.
+    /// The checker for Raft's invariants. The following fields hold the other checkers' state.
     raft: Raft,
     ledger: Ledger,
     hashes: Hashes,
-    /// Where the image of each member is, and what images held.
+    /// The checker that tracks the index of each member's checkpoint.
     checkpoints: purging::CheckpointIndexes,
     snapshots: snapshot::CheckpointChecker,
     corruption: Corruption,
     locks: Locks,
     leases: Leases,
-    /// Whether leaders note in the log how much of long leases is left.
+    /// Whether leaders checkpoint the remaining TTL of long leases in the Raft log.
     lease_checkpoints: bool,
-    /// Whether members refuse changes of the members for which too few of them are connected.
+    /// Whether members reject a membership change if too few members are connected.
     strict_reconfig_check: bool,
     recorder: Recorder,
     coverage: CoverageState,
     facts: Facts,
-    /// Nothing depends on its order.
+    /// Counters of faults and coverage events. No behavior depends on this map's iteration order.
     counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
     trace: Trace,
 }
 
-/// What a run came to.
+/// The result of a simulation run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The hash of its trace.
+    /// The hash of the run's event trace.
     pub hash: TraceHash,
-    /// Events in it.
+    /// The number of events in the trace.
     pub events: u64,
-    /// Simulated time.
+    /// The simulated duration of the run.
     pub simulated_ns: u64,
-    /// Facts compared.
+    /// The number of checks made for each property.
     pub facts: Facts,
-    /// Faults injected and other things that happened, by kind.
+    /// The number of injected faults and other notable events, by kind.
     pub counts: BTreeMap<&'static str, u64>,
-    /// What was wrong.
+    /// The property violation that ended the run, if any.
     pub violation: Option<Violation>,
 }
 
-/// Something that will happen.
+/// An event in the simulator's queue.
 #[derive(Debug)]
 enum Event {
-    /// A message arrives.
+    /// A Raft message arrives.
     Deliver(Delivery),
     /// A snapshot arrives.
     Snapshot(Box<SnapshotTransfer>),
-    /// Something happens in a process; void when that process is gone.
+    /// An event inside a member's process. It is dropped if that incarnation has exited.
     Process {
         member: MemberId,
         incarnation: u64,
         event: ProcessEvent,
     },
-    /// A machine without a process gets one.
+    /// Starts the member's process, unless another incarnation has started since.
     Boot { member: MemberId, incarnation: u64 },
-    /// A client acts.
+    /// The client with this index starts its next operation.
     ClientStarts(usize),
     /// A client's request arrives at a member.
     RequestArrives { client: usize, operation: u64 },
-    /// A client has waited long enough.
+    /// A client's request times out.
     ClientTimesOut { client: usize, operation: u64 },
-    /// A watcher connects.
+    /// The watcher with this index connects to a member.
     WatcherConnects(usize),
-    /// A fault of the plan begins.
+    /// The fault with this index in the plan starts.
     FaultBegins(usize),
-    /// It does something more.
+    /// A multi-step fault, such as a rolling restart, takes its next step.
     FaultSteps(usize),
-    /// It ends.
+    /// The fault with this index in the plan ends.
     FaultEnds(usize),
-    /// Members are told which links are up.
+    /// Notifies each member of the peer links that have gone up or down.
     PollLinks,
-    /// An operator goes on with a replacement.
+    /// The operator takes the next step of the member replacement with this index.
     Replace(usize),
-    /// The operator looks.
+    /// The operator checks for NOSPACE alarms.
     OperatorStep,
-    /// Hashes are asked for.
+    /// A hash query for a corruption check advances.
     HashQuery(Box<HashQueryStep>),
-    /// A damaged disk is repaired.
+    /// A corrupted disk is repaired.
     Repair { member: MemberId, incarnation: u64 },
-    /// Load and faults end; what follows is judged by whether it heals.
+    /// The workload and the faults stop, and the cluster must start to recover.
     Heal,
-    /// Looks whether it has healed.
+    /// Checks whether the cluster has recovered from the faults.
     CheckConvergence,
 }
 
-/// What happens in a process.
+/// An event inside a member's process. It is deferred while the process is paused.
 #[derive(Debug)]
 enum ProcessEvent {
-    /// The node takes its inbox.
+    /// The node processes its inbox.
     NodeStep,
-    /// The log's writer goes on.
+    /// The WAL writer takes its next step.
     Wal(WalStage),
-    /// The next segment is made.
+    /// The next WAL segment is preallocated.
     PreallocateSegment(quorate_core::wal::SegmentRequest),
-    /// The checkpoint is written.
+    /// The pending checkpoint is written.
     Checkpoint,
-    /// A watcher reads its stream.
+    /// The watcher with this index reads from its watch stream.
     ReadWatchStream(usize),
-    /// Hashes are asked for.
+    /// A hash query for a corruption check advances.
     HashQuery(Box<HashQueryStep>),
-    /// A client has the rest of its backup, which was begun when this was compacted.
+    /// A client finishes downloading a backup. The revision is the member's compact revision when
+    /// the backup started.
     Backup(SharedJob, Revision),
 }
 
 impl World {
-    /// The run of a seed with these options, before its first event.
+    /// Creates the run for `seed` and `options`, without processing any event.
     pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
         let members = initial_members(options.members);
         let ids: Vec<_> = members.iter().map(|member| member.id).collect();
@@ -305,24 +311,26 @@ impl World {
         world
     }
 
-    /// The same, with leaders that do something by themselves.
+    /// Sets the leaders' policies for automatic membership management.
     #[must_use]
     pub fn with_policies(self, policies: Policies) -> Self {
         Self { policies, ..self }
     }
 
-    /// Runs it to its end.
+    /// Runs the simulation to completion.
     pub fn run(mut self) -> Outcome {
         let violation = self.run_until(u64::MAX);
         self.finish(violation)
     }
 
-    /// Runs it to its end, or until it has had so many events. What was wrong, if something was.
+    /// Runs the simulation until it ends or reaches `events_max` trace events. Returns the
+    /// violation, if any.
     pub(crate) fn run_until(&mut self, events_max: u64) -> Option<Violation> {
         self.run_while(|world| world.events() < events_max)
     }
 
-    /// The same for as long as `goes_on` says so, which is asked before each step.
+    /// Runs the simulation until it ends or `should_continue`, called before each step, returns
+    /// `false`. Returns the violation, if any.
     pub(crate) fn run_while(
         &mut self,
         mut should_continue: impl FnMut(&mut Self) -> bool,
@@ -331,7 +339,8 @@ impl World {
             decisions::on_event(self.trace.events());
             match self.step() {
                 Ok(true) => {}
-                // What clients heard of altered data is no history of one store.
+                // After injected data corruption, the client history is not expected to be
+                // linearizable.
                 Ok(false) if self.corruption.any_altered() => return None,
                 Ok(false) => return self.check_client_history().err(),
                 Err(violation) => return Some(violation),
@@ -340,10 +349,10 @@ impl World {
         None
     }
 
-    /// What it came to.
+    /// Consumes the world and returns the run's outcome.
     pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
         self.collect_fault_counts();
-        // A run that fails has judged nothing yet.
+        // A failed run stops before the history check, so save the history for the report here.
         let unchecked = self.recorder.take();
         if !unchecked.0.is_empty() {
             record::add(|record| record.registers = unchecked);
@@ -358,7 +367,7 @@ impl World {
         }
     }
 
-    /// Adds what the network and the disks have counted.
+    /// Adds the network and disk fault counters to `counts`.
     fn collect_fault_counts(&mut self) {
         let NetworkCounts {
             lost,
@@ -425,7 +434,7 @@ impl World {
         self.schedule(self.options.safety_ns, Event::Heal);
     }
 
-    /// One event. `false` when the run is over.
+    /// Processes the next event. Returns `false` when the run is over.
     fn step(&mut self) -> Result<bool, Violation> {
         let Some((at_ns, event)) = self.queue.pop() else {
             return Err(Violation::new(
@@ -433,7 +442,7 @@ impl World {
                 "the simulation has no pending events",
             ));
         };
-        assert!(at_ns >= self.now_ns, "time does not go back");
+        assert!(at_ns >= self.now_ns, "simulation time must not go backward");
         self.now_ns = at_ns;
         if self.trace.events() > EVENTS_MAX {
             return Err(Violation::new(
@@ -491,7 +500,10 @@ impl World {
         incarnation: u64,
         event: ProcessEvent,
     ) -> Result<(), Violation> {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         if machine.incarnation != incarnation || machine.process.is_none() {
             return Ok(());
         }
@@ -510,12 +522,12 @@ impl World {
         }
     }
 
-    /// Queues an event.
+    /// Schedules `event` at `at_ns`, or immediately if that time has passed.
     fn schedule(&mut self, at_ns: u64, event: Event) {
         self.queue.push(at_ns.max(self.now_ns), event);
     }
 
-    /// Queues something in the present process of a member.
+    /// Schedules `event` in the member's current process.
     fn schedule_in_process(&mut self, at_ns: u64, member: MemberId, event: ProcessEvent) {
         let incarnation = self.machines[&member].incarnation;
         self.schedule(
@@ -532,7 +544,7 @@ impl World {
         *self.counts.entry(kind).or_default() += 1;
     }
 
-    /// Notes what happened at a member.
+    /// Adds an event at `member` to the trace and, if the run is being recorded, to the record.
     fn trace_member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
         let digest = kind
             .bytes()
@@ -545,20 +557,22 @@ impl World {
         self.record_member_event(kind, member, detail);
     }
 
-    /// All members, without those that are gone for good.
+    /// Returns all members, except those whose machines are permanently gone or have not joined
+    /// yet.
     pub(crate) fn members(&self) -> Vec<MemberId> {
         let is_present = |(_, machine): &(&MemberId, &Machine)| !machine.is_lost;
         let present = self.machines.iter().filter(is_present);
         present.map(|(member, _)| *member).collect()
     }
 
-    /// The member that leads, if one says so; the one of the highest term if several do.
+    /// Returns the member that acts as leader in the highest term, if any.
     fn leader(&self) -> Option<MemberId> {
         self.leaders()
             .max_by_key(|member| self.raft.position(*member).term)
     }
 
-    /// All that say that they lead; those of old terms have not heard of the new one.
+    /// Returns all running members that act as leader, including deposed leaders that have not seen
+    /// the new term yet.
     fn leaders(&self) -> impl Iterator<Item = MemberId> {
         let leads = |(member, machine): &(&MemberId, &Machine)| {
             machine.process.is_some() && self.raft.position(**member).leads
@@ -570,7 +584,8 @@ impl World {
     }
 }
 
-/// How leases are judged: more closely where notes of what is left are all that a new leader needs.
+/// Creates the lease checker. With lease checkpoints, a fault-free run gets a stricter expiry
+/// check, because a new leader then knows each lease's remaining TTL.
 fn leases(options: &Options, lease_checkpoints: bool) -> Leases {
     let election_ns = options.election().as_nanos() as u64;
     let has_fault_free_ending = !options.core_first && !options.final_power_loss;
@@ -582,7 +597,7 @@ fn leases(options: &Options, lease_checkpoints: bool) -> Leases {
     }
 }
 
-/// The clients of a load that read and write.
+/// Creates the workload's clients, except the watchers.
 fn clients(seed: u64, load: &Load) -> Vec<Client> {
     let groups = load.groups.iter();
     let acting = groups.filter(|group| !matches!(group.work, Work::Watch(_)));
@@ -593,7 +608,7 @@ fn clients(seed: u64, load: &Load) -> Vec<Client> {
         .collect()
 }
 
-/// Its clients that watch.
+/// Creates the workload's watchers.
 fn watchers(seed: u64, load: &Load) -> Vec<Watcher> {
     let watching = load.groups.iter().filter_map(|group| match group.work {
         Work::Watch(work) => Some((group, work)),

@@ -1,6 +1,7 @@
-//! A turn of a member, and the carrying out of what it wants.
+//! The simulated driver loop: steps a member's node and executes its outputs.
 //!
-//! A turn is what the server's consensus thread does: the inbox into the node, one flush, the outputs in order.
+//! A *node step* mirrors one iteration of the server's consensus thread. It passes the whole inbox
+//! to the node, flushes once, and executes the outputs in order.
 
 use quorate_core::boundary::{Input, MembersChange, Output, Request};
 use quorate_core::replica::Work;
@@ -18,20 +19,26 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// Turns after which the whole content is compared, in a million.
+/// The fraction of node steps after which the whole store is compared with the reference model, in
+/// parts per million.
 const AUDIT_CONTENT_PPM: u32 = 5_000;
-/// Turns after which the platter is read, in a million.
+/// The fraction of node steps after which the durable WAL is verified, in parts per million.
 const AUDIT_DURABLE_PPM: u32 = 300;
-/// After so many events a member checks the invariants of all that it holds.
+/// A node step runs the member's internal invariant checks if the trace event count is a multiple
+/// of this.
 const INVARIANT_CHECK_INTERVAL: u64 = 16;
-/// A message that could not be delivered is noticed so often, in a million.
+/// The probability that a sender is notified of an undelivered message, in parts per million.
 const UNREACHABLE_PPM: u32 = 300_000;
 
 impl World {
-    /// Gives a member something to take at its next turn.
+    /// Adds `input` to the member's inbox and schedules a node step. The input is dropped if the
+    /// member is not running.
     pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
         let step_ns = self.options.storage.turn_ns;
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let Some(process) = machine.process.as_mut() else {
             return;
         };
@@ -40,13 +47,16 @@ impl World {
         self.schedule_step(member, self.now_ns + latency_ns);
     }
 
-    /// Makes sure that a turn comes at this time or before.
+    /// Ensures that the member's next node step happens no later than `at_ns`.
     pub(super) fn schedule_step(&mut self, member: MemberId, at_ns: u64) {
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let process = machine.process.as_mut().expect("a running member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let process = machine.process.as_mut().expect("the member is running");
         if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
             process.next_step_ns = Some(at_ns);
-            // The next tick is planned by every turn before it; once is enough.
+            // Every step before a tick schedules that same tick, so avoid queuing duplicates.
             if !process.queued_steps_ns.contains(&at_ns) {
                 process.queued_steps_ns.push(at_ns);
                 self.schedule_in_process(at_ns, member, ProcessEvent::NodeStep);
@@ -57,12 +67,15 @@ impl World {
     pub(super) fn step_node(&mut self, member: MemberId) -> Result<(), Violation> {
         let now_ns = self.now_ns;
         self.save_size_before_step(member);
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let now = machine.clock.read(now_ns);
-        let process = machine.process.as_mut().expect("a running member");
+        let process = machine.process.as_mut().expect("the member is running");
         process.queued_steps_ns.retain(|queued| *queued > now_ns);
         if process.next_step_ns.is_none_or(|planned| planned > now_ns) {
-            return Ok(()); // Another turn came first, and has taken everything.
+            return Ok(()); // An earlier step has superseded this one.
         }
         process.next_step_ns = None;
         let applied_before = process.node.applied().0;
@@ -98,7 +111,8 @@ impl World {
             self.trace_policy_decision(member, decision.step);
         }
         self.track_shrinking(member, &outputs);
-        // Writes first, for the oracles: what a message or an answer promises may rest on them.
+        // Show the writes to the checkers first, because messages and responses from the same step
+        // may depend on them.
         for output in &outputs {
             if let Output::Write(write) = output {
                 self.cover_write(member, write);
@@ -127,12 +141,12 @@ impl World {
         self.audit(member)
     }
 
-    /// What the member says of itself.
+    /// Passes the node's term, role, commit index and applied index to the checkers and the trace.
     fn observe_node(&mut self, member: MemberId, outputs: usize) -> Result<(), Violation> {
         let process = self.machines[&member]
             .process
             .as_ref()
-            .expect("a running member");
+            .expect("the member is running");
         let position = Position {
             term: process.node.term().0,
             committed: process.node.committed().0,
@@ -239,7 +253,7 @@ impl World {
                 self.switch_off(member);
             }
             Output::Stop(reason) => {
-                // No request of a run makes a member stop.
+                // No simulated request should make a member stop.
                 return Err(Violation::new(
                     "contract.output",
                     format!("{} stopped unexpectedly: {reason}", show::member(member)),
@@ -315,29 +329,33 @@ impl World {
         self.maybe_report_unreachable(from, to);
     }
 
-    /// A sender may hear that something did not arrive.
+    /// Notifies the sender, with probability `UNREACHABLE_PPM`, that a message to `to` was not
+    /// delivered.
     fn maybe_report_unreachable(&mut self, from: MemberId, to: MemberId) {
-        let sender = self.machines.get_mut(&from).expect("a member");
+        let sender = self
+            .machines
+            .get_mut(&from)
+            .expect("the member has a machine");
         if sender.process.is_some() && sender.timing.chance(UNREACHABLE_PPM) {
             self.push_input(from, Input::Unreachable(to));
         }
     }
 
-    /// The next turn comes at the deadline, if nothing comes before.
+    /// Schedules a node step for the next timer deadline of the node or its watch hub.
     fn schedule_deadline_step(&mut self, member: MemberId) {
         let machine = &self.machines[&member];
-        let process = machine.process.as_ref().expect("a running member");
+        let process = machine.process.as_ref().expect("the member is running");
         let deadline = process.node.deadline().min(process.hub.deadline());
         if let Some(at_ns) = machine.clock.when(deadline) {
             self.schedule_step(member, at_ns.max(self.now_ns + 1_000));
         }
     }
 
-    /// Now and then looks closer than every turn could afford.
+    /// Occasionally runs the checks that are too expensive for every node step.
     fn audit(&mut self, member: MemberId) -> Result<(), Violation> {
         if self.trace.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
             let process = self.machines[&member].process.as_ref();
-            let process = process.expect("a running member");
+            let process = process.expect("the member is running");
             process.node.check_content();
             process.hub.check();
         }
@@ -357,7 +375,7 @@ impl World {
         let process = self.machines[&member]
             .process
             .as_ref()
-            .expect("a running member");
+            .expect("the member is running");
         let applied = process.node.applied().0;
         if applied >= self.options.members {
             let listed = process.node.status().members;
@@ -377,10 +395,10 @@ impl World {
         }
         self.audit_auth(member)?;
         let process = self.machines[&member].process.as_ref();
-        let view = process.expect("a running member").node.view();
+        let view = process.expect("the member is running").node.view();
         state::check_content(&mut self.facts, &self.ledger, member, &view)?;
         self.check_reported_size(member, &view)?;
-        // Round revisions, so that members at different ones are compared, too.
+        // Also hash at a multiple of 8, so that members at different revisions can be compared.
         let rounded = view.revision().0 / 8 * 8;
         for revision in [0, rounded] {
             let at = if revision == 0 {
@@ -389,7 +407,7 @@ impl World {
                 revision
             };
             if self.ledger.model().is_empty_at(at) {
-                continue; // Where nothing is left, etcd's hash depends on when it is made (core/src/mvcc/hash.rs).
+                continue; // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
             }
             if let Some(hash) = self
                 .hashes
@@ -405,7 +423,7 @@ impl World {
     }
 }
 
-/// A promotion that a member is asked for.
+/// Returns the learner promotion that `input` requests, if any.
 fn promotion(input: &Input, after: Index) -> Option<Promotion> {
     match input {
         Input::Request {

@@ -1,19 +1,19 @@
-//! What will happen, in order of time; what is due at one time, in the order in which it was queued.
+//! The simulator's event queue: a binary heap ordered by time, with ties broken in FIFO order.
 //!
-//! The heap holds numbers only: events are large, and would be moved again and again inside it.
+//! Events are large, so they live in a slab and the heap moves only their slot indexes.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A queue of events.
+/// A priority queue of timed events.
 #[derive(Debug)]
 pub(super) struct EventQueue<E> {
-    /// (time, number, slot), the first on top.
+    /// A min-heap of (time, sequence number, slot index).
     heap: BinaryHeap<Reverse<(u64, u64, u32)>>,
-    /// The events; an empty slot is one of `free`.
+    /// The slab of events. `free` lists the empty slots.
     slots: Vec<Option<E>>,
     free: Vec<u32>,
-    /// Counts events.
+    /// The sequence number of the most recently pushed event.
     sequence: u64,
 }
 
@@ -29,24 +29,24 @@ impl<E> Default for EventQueue<E> {
 }
 
 impl<E> EventQueue<E> {
-    /// Adds an event.
+    /// Schedules `event` at time `at_ns`.
     pub(super) fn push(&mut self, at_ns: u64, event: E) {
         self.sequence += 1;
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
-            u32::try_from(self.slots.len() - 1).expect("far fewer events wait")
+            u32::try_from(self.slots.len() - 1).expect("the number of queued events fits in a u32")
         });
         self.slots[slot as usize] = Some(event);
         self.heap.push(Reverse((at_ns, self.sequence, slot)));
     }
 
-    /// The first event.
+    /// Returns the earliest event without removing it.
     pub(super) fn peek(&self) -> Option<&E> {
         let Reverse((_, _, slot)) = self.heap.peek()?;
         self.slots[*slot as usize].as_ref()
     }
 
-    /// Takes the first event, with its time.
+    /// Removes the earliest event and returns it with its time.
     pub(super) fn pop(&mut self) -> Option<(u64, E)> {
         let Reverse((at_ns, _, slot)) = self.heap.pop()?;
         let event = self.slots[slot as usize].take();

@@ -1,12 +1,12 @@
-//! The drill for a lost quorum: from now on there are only some members, fewer than a quorum, and no others ever again.
+//! Tests disaster recovery after the permanent loss of a quorum.
 //!
-//! It happens on copies of their disks, as a power loss leaves them, so that the run goes on as if nothing had been. What an
-//! operator does is done (`quorateutl recover`): the member that holds the most becomes a new cluster.
+//! The test picks a minority of survivors and works on copies of their durable data, so the run
+//! itself is unaffected. Like an operator running `quorateutl recover`, it turns the survivor with
+//! the most up-to-date log into a new single-member cluster. It checks that:
 //!
-//! ```text
-//!   which member holds the most? ─► all that it knew to be committed is there, as the log makes it
-//!                       ─► a new member of a new cluster begins with that, alone, and takes a write
-//! ```
+//! - Each survivor keeps every entry that it knew to be committed.
+//! - Recovery is rejected while another member still acts as leader.
+//! - The new cluster has new IDs and accepts a write.
 
 use std::time::Duration;
 
@@ -32,10 +32,10 @@ use crate::check::{Violation, show};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream};
 
-/// What an operator is promised.
+/// The time within which a recovered cluster must respond to a write.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How far the revision goes up, so that none comes again.
+/// The amount by which recovery raises the revision, so that no revision is reused.
 const REVISION_BUMP: i64 = 1_000_000;
 
 struct NoopObserver;
@@ -49,7 +49,8 @@ impl RestoreObserver for NoopObserver {
 }
 
 impl World {
-    /// `false` if no member could survive.
+    /// Runs the recovery test for fault `number`. Returns `false` if no member can serve as the
+    /// survivor.
     pub(super) fn lose_quorum(&mut self, number: usize) -> Result<bool, Violation> {
         let voters = self.raft.history.last().voters.clone();
         let quorum = voters.len() / 2 + 1;
@@ -144,7 +145,8 @@ impl World {
         })
     }
 
-    /// What a member's disk holds, of which all that it knew to be committed must be what the log makes.
+    /// Reads a member's durable data as recovery would, and checks that it matches the committed
+    /// log up to the member's commit index. Returns `None` if the member was never initialized.
     fn read_survivor(&mut self, member: MemberId) -> Result<Option<Survivor>, Violation> {
         let lease = self.lease_config();
         let read = |last: Option<u64>| {
@@ -156,7 +158,7 @@ impl World {
         };
         let read = |last| match read(last) {
             Ok(found) => Ok(Some(found)),
-            // It has only begun to be founded, or to join.
+            // The member has not finished bootstrapping or joining.
             Err(OfflineError::NoMember) => Ok(None),
             Err(OfflineError::NotAMember(_)) if self.machines[&member].joins => Ok(None),
             Err(error) => {
@@ -171,7 +173,7 @@ impl World {
             return Ok(None);
         };
         let committed = found.summary().committed;
-        // The image may be ahead of what the log says.
+        // The checkpoint may be ahead of the commit index in the WAL.
         let Some(known) = read(Some(committed.0))? else {
             return Ok(Some(found));
         };
@@ -187,13 +189,15 @@ impl World {
         })?;
         if index.0 >= self.options.members && index.0 <= self.ledger.last() {
             let job = SharedJob::new(known.checkpoint());
-            let (snapshot, _) = stream_snapshot(&job).expect("nobody else has the store");
+            let (snapshot, _) =
+                stream_snapshot(&job).expect("no snapshot can replace the survivor's store");
             self.check_snapshot_contents(member, index.0, snapshot)?;
         }
         Ok(Some(found))
     }
 
-    /// The survivor's data become a new cluster, which must work soon.
+    /// Restores the survivor's data as a new single-member cluster, and checks that the cluster has
+    /// new IDs and responds to a write.
     fn check_recovered_cluster(
         &mut self,
         number: usize,
@@ -247,8 +251,12 @@ impl World {
                 show_ids(own)
             )
         })?;
-        // Any machine's configuration will do, but for the ids.
-        let machine = *self.machines.keys().next().expect("there are machines");
+        // Reuse any machine's configuration, with the new IDs.
+        let machine = *self
+            .machines
+            .keys()
+            .next()
+            .expect("the cluster has at least one machine");
         let config = Config {
             member: id,
             cluster: own.cluster,
@@ -259,7 +267,7 @@ impl World {
         let write_result = write_alone(node, replica);
         let works = match &write_result {
             Some(Ok(next)) => *next == revision.0 + REVISION_BUMP + 1,
-            // Alarms and users are those of the old cluster.
+            // The old cluster's alarms and auth settings carry over, and may reject the write.
             Some(Err(rejection)) => matches!(
                 rejection,
                 RequestError::NoSpace | RequestError::Corrupt | RequestError::UserEmpty
@@ -280,7 +288,8 @@ impl World {
     }
 }
 
-/// Lets a member run alone until it has answered a write. Gives its revision then.
+/// Drives a single-member cluster until it responds to a put. Returns the resulting revision or
+/// error, or `None` on a timeout or WAL error.
 fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i64, RequestError>> {
     let ticket = Ticket(1 << 60);
     let put = pb::InternalRaftRequest {

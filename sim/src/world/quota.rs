@@ -1,8 +1,9 @@
-//! Databases that may not grow: what a member refuses, and an operator who makes room.
+//! Simulates and checks the storage quota, including an operator who clears NOSPACE alarms.
 //!
-//! As in the server a request that does not fit is refused before it is proposed, and raises the alarm for the member
-//! that was asked; what was on its way already is looked at again when it is applied. The operator deletes, compacts,
-//! waits until every member has room, and ends the alarm; again and again, also while everything heals.
+//! As in the server, a member rejects a request that does not fit before proposing it, and raises
+//! NOSPACE for itself. Requests that were already proposed are checked again when they are applied.
+//! The operator deletes keys, compacts, waits until every member has free space, and disarms the
+//! alarm. The operator keeps doing this after the faults heal.
 
 use bytes::Bytes;
 use quorate_core::boundary::Output;
@@ -20,34 +21,35 @@ use super::{Event, World};
 use crate::check::quota::{self, QuotaUsage};
 use crate::check::{Violation, show};
 
-/// The client that the operator is.
+/// The pseudo client index for the operator's requests.
 pub(super) const OPERATOR: usize = usize::MAX - 1;
 
-/// How long he waits before he looks again, about.
+/// The typical interval between the operator's alarm checks.
 const POLL_NS: u64 = 150_000_000;
-/// Room that there must be before he ends the alarm.
+/// The free space that every member must have before the operator disarms the alarm.
 const MIN_FREE_BYTES: u64 = 4_000;
-/// The rows of an entry take no more than this beside twice its length.
+/// Applying an entry grows the database by at most twice the entry's size plus this many bytes.
 const ROW_BYTES_MAX: u64 = 4096;
 
-/// A member's database before the present turn.
+/// A member's database size and compact revision before the current node step.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeBeforeStep {
     bytes: u64,
     compacted: Revision,
-    /// Whether it may have lost rows since.
+    /// Whether a compaction or snapshot may have removed rows since the size was measured.
     may_have_shrunk: bool,
 }
 
 impl World {
-    /// The quota in bytes, as members are told; -1 is none.
+    /// Returns the quota that members are configured with, in bytes, or -1 for no quota.
     pub(super) fn quota_bytes(&self) -> i64 {
         let empty_bytes = Store::new().size_bytes();
         let free_bytes = self.options.quota_room_bytes;
         free_bytes.map_or(-1, |free_bytes| (empty_bytes + free_bytes) as i64)
     }
 
-    /// Whether a member must refuse a request before it proposes it; then it raises the alarm.
+    /// Applies the server's quota check before a proposal. If the request does not fit, raises
+    /// NOSPACE and returns `true`.
     pub(super) fn reject_over_quota(
         &mut self,
         member: MemberId,
@@ -60,7 +62,7 @@ impl World {
         if self.options.quota_room_bytes.is_none() || is_detecting_corruption {
             return Ok(false);
         }
-        let size_bytes = self.size_of(member).expect("a running member");
+        let size_bytes = self.size_of(member).expect("the member is running");
         if fits_quota(size_bytes, cost_bytes(request), self.quota_bytes()) {
             return Ok(false);
         }
@@ -75,7 +77,7 @@ impl World {
         Ok(true)
     }
 
-    /// How large the database of a running member is, where that matters.
+    /// Returns the member's database size, or 0 if the run has no quota or the member is down.
     pub(super) fn size_for_quota(&self, member: MemberId) -> u64 {
         let has_quota = self.options.quota_room_bytes.is_some();
         let size = has_quota.then(|| self.size_of(member));
@@ -87,13 +89,20 @@ impl World {
         Some(process.node.view().size_bytes())
     }
 
-    /// Before a turn of a member: how large its database is.
+    /// Saves the member's database size before a node step, for the quota checks.
     pub(super) fn save_size_before_step(&mut self, member: MemberId) {
         if self.options.quota_room_bytes.is_none() {
             return;
         }
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let node = &machine.process.as_ref().expect("a running member").node;
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let node = &machine
+            .process
+            .as_ref()
+            .expect("the member is running")
+            .node;
         let view = node.view();
         machine.size_before_step = SizeBeforeStep {
             bytes: view.size_bytes(),
@@ -102,13 +111,21 @@ impl World {
         };
     }
 
-    /// After its flush: whether it can have lost rows in the turn.
+    /// Records whether the node step that produced `outputs` may have removed rows.
     pub(super) fn track_shrinking(&mut self, member: MemberId, outputs: &[Output]) {
         if self.options.quota_room_bytes.is_none() {
             return;
         }
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let view = machine.process.as_ref().expect("it runs").node.view();
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let view = machine
+            .process
+            .as_ref()
+            .expect("the member is running")
+            .node
+            .view();
         let is_install =
             |output: &Output| matches!(output, Output::Write(write) if write.install.is_some());
         let before = &mut machine.size_before_step;
@@ -116,14 +133,14 @@ impl World {
             view.compact_revision() != before.compacted || outputs.iter().any(is_install);
     }
 
-    /// A request through the log is answered with success.
+    /// Checks that a successful write was allowed by the quota.
     pub(super) fn check_write_within_quota(
         &mut self,
         member: MemberId,
         open: &PendingRequest,
         request: &pb::InternalRaftRequest,
     ) -> Result<(), Violation> {
-        // A member that is asked whether it refuses in a corrupt cluster is asked over the quota, too.
+        // The probes that test the CORRUPT alarm bypass the quota check.
         let is_detecting_corruption = matches!(self.phase, Phase::DetectingCorruption { .. });
         if self.options.quota_room_bytes.is_none() || is_detecting_corruption {
             return Ok(());
@@ -137,8 +154,8 @@ impl World {
         quota::check_success(&mut self.facts, member, request, room)
     }
 
-    /// A member says that there is no space, although the log has done what was asked: it must have been over its quota when
-    /// it applied that.
+    /// Returns whether a write that failed with a no-space error was in fact applied. If so, checks
+    /// that the member could have been over its quota when it applied the write.
     pub(super) fn check_no_space_error(
         &mut self,
         member: MemberId,
@@ -147,7 +164,7 @@ impl World {
     ) -> Result<bool, Violation> {
         let indexes = self.ledger.indexes_of(id);
         let was_applied = |index: &u64| {
-            let committed = self.ledger.get(*index).expect("an index of the ledger");
+            let committed = self.ledger.get(*index).expect("the index is committed");
             matches!(&committed.applied, Some((_, Ok(_))))
         };
         if self.options.quota_room_bytes.is_none() || !indexes.iter().any(was_applied) {
@@ -155,9 +172,10 @@ impl World {
         }
         let before = self.raft.position(member).applied;
         let process = self.machines[&member].process.as_ref();
-        let view = process.expect("a running member").node.view();
-        let first = process.expect("it runs").applied_before + 1;
-        // Rows may come and go within a turn: what it has applied can have made its database so large at most.
+        let view = process.expect("the member is running").node.view();
+        let first = process.expect("the member is running").applied_before + 1;
+        // The size can grow and shrink within one step, so compute an upper bound on its peak from
+        // the applied entries.
         let applied = (first..=before).filter_map(|index| self.ledger.get(index));
         let added: u64 = applied
             .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
@@ -173,7 +191,7 @@ impl World {
         Ok(true)
     }
 
-    /// What a member counts, now and then, beside what it holds.
+    /// Checks the database size that a member reports against the keys and values that it holds.
     pub(super) fn check_reported_size(
         &mut self,
         member: MemberId,
@@ -183,14 +201,14 @@ impl World {
             return Ok(());
         }
         let held = view.range(&crate::check::state::everything());
-        let kvs = held.expect("the present can be read").kvs;
+        let kvs = held.expect("the current revision can be read").kvs;
         let free_bytes = self.options.quota_room_bytes.unwrap_or_default();
         let empty_bytes = self.quota_bytes() as u64 - free_bytes;
         let sizes = (view.size_bytes(), empty_bytes);
         quota::check_size(&mut self.facts, member, sizes, &kvs)
     }
 
-    /// NOSPACE stands in the log.
+    /// Checks that a committed NOSPACE alarm names a known member in a run that has a quota.
     pub(super) fn check_no_space_alarm(&mut self, member: MemberId) -> Result<(), Violation> {
         let is_known = self.machines.contains_key(&member);
         let may_be = self.options.quota_room_bytes.is_some() && is_known;
@@ -205,18 +223,19 @@ impl World {
         Ok(())
     }
 
-    /// Members that have applied something over their quota, and have not raised the alarm since. Until they have the
-    /// run does not end.
+    /// Returns a member that applied a write over its quota and has not raised NOSPACE yet. The run
+    /// cannot end while there is one.
     pub(super) fn owes_alarm(&self) -> Option<MemberId> {
         self.owes_alarm.first().copied()
     }
 
-    /// A process ends, and with it what it was about to say.
+    /// Stops expecting a NOSPACE alarm from a member whose process has exited.
     pub(super) fn forget_owed_alarm(&mut self, member: MemberId) {
         self.owes_alarm.remove(&member);
     }
 
-    /// The operator looks after the alarm.
+    /// Takes the operator's next step: while NOSPACE is raised, deletes keys or compacts, and
+    /// disarms the alarm once all members have free space.
     pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
         let after_ns = self.operator_stream.with_tail(POLL_NS);
         self.schedule(self.now_ns + after_ns, Event::OperatorStep);
@@ -258,13 +277,14 @@ impl World {
         self.submit(target, OPERATOR, self.now_ns, call)
     }
 
-    /// Whether members take nothing more for want of space.
+    /// Returns whether the NOSPACE alarm is raised in the committed log.
     pub(super) fn has_no_space(&self) -> bool {
         self.ledger.model().has_alarm(pb::AlarmType::Nospace)
     }
 }
 
-/// All keys that clients share; locks, elections and registers have others.
+/// Returns a request that deletes all shared workload keys. Locks, elections and registers use
+/// other prefixes.
 fn delete_everything() -> Call {
     delete(pb::DeleteRangeRequest {
         key: key(0),
@@ -273,7 +293,7 @@ fn delete_everything() -> Call {
     })
 }
 
-/// The alarms of a type, or all.
+/// Returns a request that lists the alarms of one type, or all alarms for `AlarmType::None`.
 fn list_alarms(alarm: pb::AlarmType) -> Call {
     propose(|it| {
         it.alarm = Some(pb::AlarmRequest {
@@ -294,7 +314,7 @@ fn no_space_alarm_call(member_id: u64, action: AlarmAction) -> Call {
     })
 }
 
-/// What the server counts a request for.
+/// Returns the number of bytes that the server's quota check charges for `request`.
 fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
     if request.lease_grant.is_some() {
         return LEASE_GRANT_BYTES;
@@ -303,7 +323,6 @@ fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
     put + request.txn.as_ref().map_or(0, txn_cost_bytes)
 }
 
-/// Whether a refusal is for want of space.
 pub(super) fn is_no_space<T>(result: &Result<T, RequestError>) -> bool {
     matches!(result, Err(RequestError::NoSpace))
 }

@@ -1,7 +1,8 @@
-//! Reads: what a member shows to its clients.
+//! Serves simulated reads from a member's store and checks their results.
 //!
-//! As in the server, a linearizable read looks at the store once the node says that it may, and one that is content with
-//! less looks at once. What it must see is up to the oracles, not to what the member takes the read for.
+//! As in the server, a linearizable read waits for ReadIndex, and a serializable read accesses the
+//! store immediately. The checkers decide independently which consistency level a request requires,
+//! so a misclassified read is caught.
 
 use quorate_core::boundary::Response;
 use quorate_core::request::is_serializable;
@@ -16,7 +17,7 @@ use super::workload::Call;
 use crate::check::linearizability::{self, Reading, may_be_stale};
 use crate::check::{Violation, show};
 
-/// What was read.
+/// The response to a successful range read or read-only transaction.
 #[derive(Debug)]
 pub(super) enum ReadResult {
     Range(pb::RangeResponse),
@@ -32,7 +33,7 @@ impl ReadResult {
     }
 }
 
-/// Whether a member answers this without asking anybody.
+/// Returns whether a member serves `call` from its local store, without ReadIndex.
 pub(super) fn is_local(call: &Call) -> bool {
     match call {
         Call::SerializableRead(_) => true,
@@ -42,7 +43,8 @@ pub(super) fn is_local(call: &Call) -> bool {
 }
 
 impl World {
-    /// A member answers from what it has.
+    /// Serves a read from the member's local store without ReadIndex, and passes the result to the
+    /// client.
     pub(super) fn local_read(
         &mut self,
         member: MemberId,
@@ -58,8 +60,11 @@ impl World {
         }
         let must_be_linearizable = matches!(call, Call::ReadTxn(txn) if !may_be_stale(txn));
         let committed = self.revision_at(self.ledger.last());
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let process = machine.process.as_mut().expect("a running member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let process = machine.process.as_mut().expect("the member is running");
         let revision = process.node.view().revision().0;
         let last_read_revision = std::mem::replace(&mut process.last_read_revision, revision);
         let result = if must_be_linearizable {
@@ -73,7 +78,8 @@ impl World {
         self.finish_client_operation(client, call, &client_result)
     }
 
-    /// The node says that a linearizable read may go on.
+    /// Serves a linearizable read after ReadIndex has completed. Returns `None` if the read is
+    /// denied or fails.
     pub(super) fn linearizable_read(
         &mut self,
         member: MemberId,
@@ -91,7 +97,8 @@ impl World {
         Ok(result)
     }
 
-    /// Reads at a member, which must show this revision at least; nothing if the store refuses.
+    /// Reads from the member's store and checks the result, which must reflect at least
+    /// `min_revision`. Returns `None` if the store returns an error.
     fn read(
         &mut self,
         member: MemberId,
@@ -100,7 +107,7 @@ impl World {
         min_revision: i64,
     ) -> Result<Option<ReadResult>, Violation> {
         let process = self.machines[&member].process.as_ref();
-        let view = process.expect("a running member").node.view();
+        let view = process.expect("the member is running").node.view();
         let (revision, compacted) = (view.revision().0, view.compact_revision().0);
         let mut check = |reading| {
             if self.corruption.is_altered(member) {
@@ -134,11 +141,11 @@ impl World {
                 }
                 Ok(result.ok().map(|txn| ReadResult::Txn(Response::Txn(txn))))
             }
-            _ => unreachable!("only reads are read"),
+            _ => unreachable!("the call is not a read"),
         }
     }
 
-    /// Whether a user may read all that is asked for.
+    /// Returns whether `identity` may read every range in `call`.
     fn may_read(
         &mut self,
         member: MemberId,
@@ -158,11 +165,11 @@ impl World {
 
     fn revision_at(&self, index: u64) -> i64 {
         let revisions = self.ledger.revisions_at(index);
-        revisions.expect("it was committed").0
+        revisions.expect("the index is committed").0
     }
 }
 
-/// The keys that a read is about; those of conditions, too.
+/// Returns the key ranges that a read accesses, including those in a transaction's comparisons.
 fn ranges(call: &Call) -> Vec<pb::RangeRequest> {
     match call {
         Call::Read(range) | Call::SerializableRead(range) => vec![range.clone()],

@@ -1,4 +1,6 @@
-//! What the world tells the record of a run, where there is one: nothing here changes anything, or is called otherwise.
+//! Writes simulation events to the run's record, which reports and the debugger read.
+//!
+//! These methods do nothing unless the run is being recorded, and they never affect the run.
 
 use quorate_core::boundary::{Response, Write};
 use quorate_core::error::RequestError;
@@ -17,16 +19,17 @@ use crate::record::history::{MemberState, WatcherState};
 use crate::record::summary::{self, KeyRange};
 use crate::record::{self, Event, EventKind, EventLocation, Operation, Record};
 
-/// How many times its usual delay a message may take before it is late: chance alone does not reach that.
+/// A message is reported as late if it takes this many times the typical latency. Random jitter
+/// alone stays below that.
 const LATE_DELAY_FACTOR: u64 = 10;
 
 impl World {
-    /// Whether this run is recorded.
+    /// Returns whether this run is being recorded.
     pub(super) fn is_recorded(&self) -> bool {
         self.trace.is_recorded()
     }
 
-    /// Something happens.
+    /// Records an event. The closure is called only if the run is being recorded.
     pub(super) fn record_event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         if self.is_recorded() {
             let event = self.new_event(location, kind());
@@ -45,7 +48,7 @@ impl World {
         }
     }
 
-    /// The run begins.
+    /// Records the initial members and the threshold for late messages.
     pub(super) fn record_start(&self) {
         if self.is_recorded() {
             let members = self.machines.keys().map(|id| (*id, name(*id)));
@@ -58,11 +61,11 @@ impl World {
         }
     }
 
-    /// Something that the trace names happens at a member.
+    /// Records a member event that was added to the trace under the name `kind`.
     pub(super) fn record_member_event(&self, kind: &'static str, member: MemberId, detail: u64) {
-        let number = || usize::try_from(detail).expect("few faults");
+        let number = || usize::try_from(detail).expect("a fault index fits in a usize");
         match kind {
-            "wants a write" => {} // It is told with what it holds.
+            "wants a write" => {} // `record_write` records this event in more detail.
             "has written" => {
                 self.record_event(EventLocation::Member(member), || EventKind::Written(detail))
             }
@@ -80,7 +83,7 @@ impl World {
         }
     }
 
-    /// A member wants something written.
+    /// Records a WAL write that a node has requested.
     pub(super) fn record_write(&self, member: MemberId, write: &Write) {
         if !self.is_recorded() {
             return;
@@ -89,7 +92,8 @@ impl World {
         record::add(|record| record.record_write(write, event));
     }
 
-    /// A message was given to the network, which had counted this before.
+    /// Records a sent message. `before` holds the network counters from before the send, which
+    /// reveal whether it was dropped.
     pub(super) fn record_sent(
         &self,
         (from, to): (MemberId, MemberId),
@@ -105,7 +109,8 @@ impl World {
         record::add(|record| record.record_sent(link, message, event, lost));
     }
 
-    /// A message has arrived, or not; the network had counted this before.
+    /// Records that a message arrived or was dropped. `before` holds the network counters from
+    /// before the delivery attempt.
     pub(super) fn record_arrival(
         &self,
         (from, to, number): (MemberId, MemberId, u64),
@@ -138,7 +143,7 @@ impl World {
         grown.map(|(.., reason)| reason)
     }
 
-    /// A member has taken a turn.
+    /// Records the state of the member and the cluster after a node step.
     pub(super) fn record_node_step(&self, member: MemberId, before: Position, position: Position) {
         if !self.is_recorded() {
             return;
@@ -159,7 +164,7 @@ impl World {
             self.record_event(EventLocation::Member(member), || EventKind::Moves(position));
         }
         let machine = &self.machines[&member];
-        let process = machine.process.as_ref().expect("a running member");
+        let process = machine.process.as_ref().expect("the member is running");
         let (status, view) = (process.node.status(), process.node.view());
         let shadow = self.raft.shadow(member);
         let state = MemberState {
@@ -198,7 +203,8 @@ impl World {
             };
             record.histories.cluster.set(now, (), Some(cluster));
             let is_new = record.histories.members.at(&member, now).is_none();
-            // To look at its values might end it, in a run that is recorded and in no other.
+            // Skip a member with bit rot: reading its values could make it exit, so recording would
+            // change the run.
             if (is_new || position.applied != before.applied) && !has_bit_rot {
                 record.record_content(member, &process.node);
             }
@@ -206,14 +212,14 @@ impl World {
         });
     }
 
-    /// A process has ended.
+    /// Records that the member's process has exited.
     pub(super) fn record_exit(&self, member: MemberId) {
         if self.is_recorded() {
             record::add(|record| record.histories.members.set(record.now(), member, None));
         }
     }
 
-    /// A client begins an operation.
+    /// Records that a client has started an operation.
     pub(super) fn record_operation_start(
         &self,
         client: usize,
@@ -245,7 +251,8 @@ impl World {
         )
     }
 
-    /// An operation reaches a member; the judge's and the operator's begin with that.
+    /// Records that a request has reached a member. For probes and operator requests, this also
+    /// starts the operation.
     pub(super) fn record_request_arrival(
         &self,
         member: MemberId,
@@ -270,14 +277,14 @@ impl World {
         });
     }
 
-    /// An operation has an id, under which it will stand in the log.
+    /// Records an operation's request ID, which identifies it in the Raft log.
     pub(super) fn record_ticket(&self, client: usize, number: u64, ticket: u64) {
         if self.is_recorded() {
             record::add(|record| record.set_ticket(client_location(client), number, ticket));
         }
     }
 
-    /// A member answers.
+    /// Records a member's response to a request.
     pub(super) fn record_response(
         &self,
         member: MemberId,
@@ -302,7 +309,7 @@ impl World {
         });
     }
 
-    /// A client hears something, or gives up.
+    /// Records that a client has received a result or timed out.
     pub(super) fn record_operation_end(
         &self,
         client: usize,
@@ -327,14 +334,14 @@ impl World {
         });
     }
 
-    /// A watcher is told something.
+    /// Records a watch response that a watcher has received.
     pub(super) fn record_watch_response(&self, number: usize, response: &pb::WatchResponse) {
         self.record_event(EventLocation::Watcher(number), || {
             EventKind::Told(record::WatchDelivery::new(number, response))
         });
     }
 
-    /// A watcher is somewhere else, or waits for something else.
+    /// Records a watcher's current member and the next revision of each of its watches.
     pub(super) fn record_watcher_state(&self, number: usize) {
         if !self.is_recorded() {
             return;

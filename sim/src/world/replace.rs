@@ -1,8 +1,9 @@
-//! A machine that is gone for good, or is to go, and an operator who puts another member in its place: the
-//! one that goes is removed, a new one is added as a learner and promoted as soon as the leader agrees.
+//! Simulates an operator who replaces a member: removes it, adds a learner, and promotes the
+//! learner once the leader allows it.
 //!
-//! One at a time: two lost disks of three are more than a cluster can bear. The operator asks again and again until
-//! what he wants stands in the log, also while everything heals.
+//! Only one replacement runs at a time, because a three-member cluster cannot survive two lost
+//! disks. The operator retries each request until the change is committed, and continues after the
+//! faults heal.
 
 use quorate_core::boundary::MembersChange;
 use quorate_core::checkpoint::MemberRecord;
@@ -17,13 +18,13 @@ use super::{Event, World};
 use crate::check::Violation;
 use crate::random::{Purpose, Stream};
 
-/// How long the operator waits before he looks, and asks, again.
+/// The typical interval between the operator's retries.
 const RETRY_NS: u64 = 150_000_000;
 
-/// How often a removed member is switched off when the operator looks, in a million.
+/// The probability, per operator step, that a removed member is shut down, in parts per million.
 const SWITCHED_OFF_PPM: u32 = 100_000;
 
-/// A place that another member takes.
+/// The progress of replacing one member with a new member.
 pub(super) struct Replacement {
     old: MemberId,
     new: MemberRecord,
@@ -32,7 +33,7 @@ pub(super) struct Replacement {
 }
 
 impl World {
-    /// Counts a run whose members change while something else goes wrong as well.
+    /// Marks the run as covering a membership change that was committed during fault injection.
     pub(super) fn cover_membership_change(&mut self) {
         let changes = self.raft.history.changes();
         if std::mem::replace(&mut self.membership_changes_seen, changes) != changes
@@ -42,23 +43,27 @@ impl World {
         }
     }
 
-    /// Whether no member is being replaced.
+    /// Returns whether all member replacements have finished.
     pub(super) fn replacements_done(&self) -> bool {
         self.replacements.iter().all(|it| it.is_done)
     }
 
-    /// Another member is to take the place of one, whose machine may be gone with its disk. `false` if the cluster could
-    /// not bear that.
+    /// Starts replacing `member`, and destroys its machine first if `is_disk_lost` is set. Returns
+    /// `false` if the cluster could not tolerate the replacement.
     pub(super) fn begin_replacement(&mut self, member: MemberId, is_disk_lost: bool) -> bool {
-        // Those that are left may go by the members before the last change: with two lost disks of three they may be one
-        // of two then.
+        // Cap the total number of replacements. The remaining members may still use the
+        // configuration from before the last change, so a second lost disk out of three could leave
+        // them with one voter of two.
         let max_failures = (self.options.members as usize - 1) / 2;
         if !self.replacements_done() || self.replacements.len() >= max_failures {
             return false;
         }
         if is_disk_lost {
             self.power_off(member);
-            let machine = self.machines.get_mut(&member).expect("a member");
+            let machine = self
+                .machines
+                .get_mut(&member)
+                .expect("the member has a machine");
             machine.is_lost = true;
         }
         let number = self.machines.len() as u64 + 1;
@@ -73,7 +78,7 @@ impl World {
         self.trace_member_event("gives its place to", member, new.id.0);
         let mut machine = Machine::new(self.seed, number, &self.options);
         machine.joins = true;
-        // It is not started before it is added.
+        // Keep the new machine off until its member has been added to the cluster.
         machine.is_lost = true;
         self.machines.insert(new.id, machine);
         self.raft.add(new.id);
@@ -88,19 +93,22 @@ impl World {
         true
     }
 
-    /// The operator's next step.
+    /// Takes the next step of the replacement at `index`, and schedules another step unless the
+    /// replacement is complete.
     pub(super) fn advance_replacement(&mut self, index: usize) -> Result<(), Violation> {
         let Replacement { old, new, .. } = &self.replacements[index];
         let (old, new) = (*old, new.clone());
         let members = self.raft.history.last();
         if !members.voters.contains(&old) && !self.machines[&old].is_lost {
-            // Sooner or later it is switched off, whether it has heard of its removal or not.
+            // Shut down the removed member eventually, even if it never learns of its removal.
             let is_added = members.voters.contains(&new.id);
             if self.replacements[index].stream.chance(SWITCHED_OFF_PPM) || is_added {
                 self.switch_off(old);
             }
         }
-        // What leaders do by themselves is left to them. Strict checks let no learner join while one of three is gone.
+        // Skip the steps that the leader's automatic policies perform. With the strict
+        // reconfiguration check, a learner cannot join while one of three voters is down, so the
+        // operator must remove that voter first.
         let policies = self.policies;
         let can_join_first =
             !self.strict_reconfig_check || self.raft.history.last().voters.len() > 3;
@@ -133,7 +141,7 @@ impl World {
         Ok(())
     }
 
-    /// A leader has decided something by itself.
+    /// Counts and traces a decision made by the leader's automatic membership policies.
     pub(super) fn trace_policy_decision(&mut self, leader: MemberId, step: Step) {
         let (count, subject) = match step {
             Step::Promote(id) => ("learner promoted by its leader", id),
@@ -144,7 +152,8 @@ impl World {
         self.trace_member_event(count, leader, subject.0);
     }
 
-    /// An operator gives a member other addresses: new ones, or by mistake those of another member, which is refused.
+    /// Requests new peer URLs for `member`. Some requests reuse the first initial member's URL, to
+    /// exercise the rejection of duplicates.
     pub(super) fn change_urls(&mut self, member: MemberId) -> Result<(), Violation> {
         let number = self.now_ns / 1_000 % 1_000_000;
         let duplicate_url = self.initial_members[0].peer_urls[0].clone();
@@ -170,23 +179,29 @@ impl World {
         self.submit(target, PROBE, self.now_ns, Call::ChangeMembers(change))
     }
 
-    /// Whether a member is none any more.
+    /// Returns whether `member` is absent from the committed membership.
     pub(super) fn is_removed(&self, member: MemberId) -> bool {
         let members = self.raft.history.last();
         !members.voters.contains(&member) && !members.learners.contains(&member)
     }
 
-    /// A member that was removed ends.
+    /// Permanently shuts down a removed member.
     pub(super) fn switch_off(&mut self, member: MemberId) {
         self.count("removed member switched off");
         self.crash(member);
         self.unpin_probe_watcher(member);
-        self.machines.get_mut(&member).expect("a member").is_lost = true;
+        self.machines
+            .get_mut(&member)
+            .expect("the member has a machine")
+            .is_lost = true;
     }
 
-    /// The new member has been added: its process begins.
+    /// Starts the process of a new member that has been added to the cluster.
     fn start_joining(&mut self, member: MemberId) {
-        let machine = self.machines.get_mut(&member).expect("it was made");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the new member has a machine");
         if machine.joins && std::mem::take(&mut machine.is_lost) {
             let incarnation = machine.incarnation;
             self.schedule(
@@ -208,7 +223,7 @@ impl World {
         let running: Vec<_> = self.members().into_iter().filter(is_running).collect();
         let leader = self.leader();
         let target = match (&change, leader) {
-            (MembersChange::Promote(_), leader) => leader, // Only it knows how far the learner is.
+            (MembersChange::Promote(_), leader) => leader, // Only the leader knows the learner's progress.
             _ if running.is_empty() => None,
             _ => Some(*self.replacements[index].stream.pick(&running)),
         };

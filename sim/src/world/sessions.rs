@@ -1,14 +1,19 @@
-//! Clients with a lease of their own, which they keep alive: to put keys on it, to hold a lock, to stand for election.
+//! Client sessions: each keeps a lease alive and uses it to attach keys, hold a lock or campaign in
+//! an election.
 //!
-//! Lock and election are built as etcd's clients build them (`client/v3/concurrency`): a key named for the lease under
-//! a common prefix; the one with the lowest create revision is in; the others wait until everything below them is gone,
-//! and then look whether their own key is still there, since their lease may have ended while they waited.
+//! Locks and elections follow etcd's `client/v3/concurrency` package. Each contender creates a key
+//! named after its lease under a common prefix, and the key with the lowest create revision wins.
+//! The other contenders wait until all earlier keys are gone. They then confirm that their own key
+//! still exists, because their lease may have expired during the wait.
 //!
 //! ```text
-//!   Granting ─► Entering ─► Waiting ─► Confirming ─► Inside ─► Leaving ─► (Entering again)
-//!      ▲           │           └──────────►│ own key is gone      │
-//!      └───────────┴── the lease is lost ──┴──────────────────────┴─► Silent: no more renewals ─► Granting
+//!   Granting ─► Acquiring ─► Waiting ─► Confirming ─► Holding ─► Releasing ─► Acquiring
+//!      ▲                                    │            │
+//!      ├────────── own key is gone ─────────┘            ▼
+//!      └─────────────────────────────────────────── Abandoned (no more renewals)
 //! ```
+//!
+//! A session that loses its lease returns to `Granting`.
 
 use bytes::Bytes;
 use quorate_core::boundary::Response;
@@ -27,12 +32,12 @@ use crate::random::Stream;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A client's lease, and what it does with it.
+/// The state machine of a client that holds a lease.
 pub(super) struct Session {
     number: u64,
     kind: SessionKind,
     work: SessionWork,
-    /// How many leases it has asked for.
+    /// The number of leases that the session has requested.
     lease_count: i64,
     lease: Option<Lease>,
     state: SessionState,
@@ -40,41 +45,42 @@ pub(super) struct Session {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SessionKind {
-    /// The lease is all that it wants; some keys hang on it.
+    /// The session only attaches keys to its lease.
     Lease,
     Lock,
     Election,
 }
 
-/// A lease as its holder knows it.
+/// The client's view of its lease.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     id: i64,
     ttl_ns: u64,
-    /// It lasts from here, at least for its TTL.
+    /// The time at which the client received the last grant or renewal response.
     renewed_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SessionState {
-    /// Wants a lease.
+    /// Requesting a lease.
     Granting,
-    /// Wants its key under the prefix.
+    /// Creating the session's key under the lock or election prefix.
     Acquiring,
-    /// Waits until nothing with a lower create revision is left.
+    /// Waiting until no key with a lower create revision remains.
     Waiting { create_revision: i64 },
-    /// Looks whether its key is still there.
+    /// Checking that the session's own key still exists.
     Confirming { create_revision: i64 },
-    /// Is in.
+    /// Holding the lock, or leading the election, until `until_ns`.
     Holding { create_revision: i64, until_ns: u64 },
-    /// Deletes its key.
+    /// Deleting the session's key.
     Releasing,
-    /// Renews no longer.
+    /// No longer renewing the lease, so that it expires.
     Abandoned { until_ns: u64 },
 }
 
 impl Session {
-    /// The session that this work needs, if it needs one.
+    /// Creates the session for a lease, lock or election workload. Returns `None` for other
+    /// workloads.
     pub(super) fn new(number: u64, work: &Work) -> Option<Self> {
         let (kind, work) = match work {
             Work::Lease(work) => (SessionKind::Lease, *work),
@@ -92,7 +98,7 @@ impl Session {
         })
     }
 
-    /// The next operation.
+    /// Returns the session's next request. The lease is renewed after a third of its TTL.
     pub(super) fn next_call(&mut self, now_ns: u64, revision: i64, stream: &mut Stream) -> Call {
         let Some(lease) = self.lease else {
             return self.grant(stream);
@@ -133,11 +139,12 @@ impl Session {
                 key: self.own_key(&lease),
                 ..pb::DeleteRangeRequest::default()
             }),
-            SessionState::Abandoned { .. } => unreachable!("decided above"),
+            SessionState::Abandoned { .. } => unreachable!("an abandoned session returns early"),
         }
     }
 
-    /// Takes an answer; tells when it enters.
+    /// Advances the state machine with an operation's result. Returns a claim for the lock checker
+    /// if the result shows that the client holds the lock or leads the election.
     pub(super) fn on_result(
         &mut self,
         now_ns: u64,
@@ -292,7 +299,8 @@ impl Session {
         propose(|request| request.lease_grant = Some(pb::LeaseGrantRequest { ttl, id }))
     }
 
-    /// Keys on the lease, until it is given back, forgotten or lost.
+    /// Returns a put that attaches a key to the lease. Occasionally revokes or abandons the lease
+    /// instead.
     fn put_with_lease(&mut self, lease: &Lease, stream: &mut Stream) -> Call {
         if stream.chance(60_000) {
             if stream.chance(self.work.silent_ppm) {
@@ -334,7 +342,8 @@ impl Session {
         })
     }
 
-    /// Says something as the holder of the office.
+    /// Returns a transaction that updates the election value if this client is still the election's
+    /// leader.
     fn proclaim(&self, lease: &Lease, create_revision: i64, revision: i64) -> Call {
         let own = self.own_key(lease);
         let put = pb::PutRequest {
@@ -377,7 +386,7 @@ impl Session {
         key.into()
     }
 
-    /// All keys under the prefix, by their creation.
+    /// Returns a request for all contenders' keys, sorted by create revision.
     fn all_contenders(&self, order: SortOrder) -> pb::RangeRequest {
         let prefix = self.prefix();
         let mut range_end = prefix.to_vec();

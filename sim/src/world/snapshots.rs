@@ -1,7 +1,8 @@
-//! Snapshots on their way from one member to another, past the lanes: the message and the image of the checkpoint.
+//! Simulates snapshot transfers, in which a Raft snapshot message travels together with the
+//! checkpoint file.
 //!
-//! As in the server, the receiver stores the image beside its own, durably, before its node hears of it; the sender
-//! hears whether that has worked.
+//! As in the server, the receiver durably stores the file next to its own checkpoint before its
+//! node sees the message. The sender then learns whether the transfer succeeded.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
@@ -17,19 +18,21 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// Two of so many snapshots are strange, each in its own way.
+/// One in this many snapshots first arrives without its file, and another one arrives with the
+/// wrong index.
 const SNAPSHOTS_PER_ANOMALY: u64 = 12;
 
-/// A snapshot that will arrive.
+/// A snapshot in flight.
 #[derive(Debug)]
 pub(super) struct SnapshotTransfer {
     pub(super) from: MemberId,
     pub(super) to: MemberId,
     message: Message,
     snapshot_file: Bytes,
-    /// Whether the sender's disk was damaged when the image was read from it.
+    /// Whether the sender's disk had corrupted sectors when the file was read.
     may_be_corrupted: bool,
-    /// Its way through the network; what that carries stands for the message.
+    /// The network delivery of the snapshot message, which decides whether and when the whole
+    /// snapshot arrives.
     delivery: Delivery,
 }
 
@@ -84,7 +87,8 @@ impl World {
         Ok(())
     }
 
-    /// The voters at the index of a snapshot are in its message, whichever they are by now.
+    /// Checks that a snapshot message carries the membership at the snapshot's index, even if the
+    /// membership has changed since.
     fn check_snapshot_membership(
         &mut self,
         from: MemberId,
@@ -120,7 +124,8 @@ impl World {
             return Ok(());
         }
         match mix(self.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
-            // It comes without its image first, or speaks of another one: neither may be taken.
+            // Inject a message without its file, or a message whose index does not match the file.
+            // The node must not install either.
             0 => self.push_input(
                 to,
                 Input::Receive {
@@ -133,7 +138,7 @@ impl World {
                 let snapshot = message
                     .snapshot
                     .as_mut()
-                    .expect("it is a snapshot's message");
+                    .expect("a snapshot message has a snapshot");
                 snapshot.metadata.index += 1;
             }
             _ => {}
@@ -193,7 +198,10 @@ impl World {
         index: Index,
         snapshot_file: &Bytes,
     ) -> Result<(String, Content), DiskError> {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         machine.snapshots_received += 1;
         let mut arrival =
             SnapshotFileWriter::begin(machine.disk.clone(), index, machine.snapshots_received)?;
@@ -203,14 +211,18 @@ impl World {
         arrival.finish()
     }
 
-    /// A received image was put in its place, as the first step of a write.
+    /// Updates the checkers and counters after the WAL writer has installed a received snapshot as
+    /// the member's checkpoint.
     pub(super) fn on_snapshot_installed(&mut self, member: MemberId, index: Index) {
         self.count("snapshot installed");
         if self.has_injected_failure() {
             self.counts.insert("run with snapshots under faults", 1);
         }
         self.checkpoints.on_checkpoint(member, index.0);
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         machine.snapshots += 1;
         let is_watched = machine
             .process

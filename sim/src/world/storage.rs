@@ -1,7 +1,7 @@
-//! What a process does with its disk: the log's writer, its helper that makes segments, and checkpoints.
+//! Simulates a member's disk threads: the WAL writer, segment preallocation and checkpointing.
 //!
-//! As in the server, the writer takes all that waits, writes it, syncs once and says so. Between any two of these
-//! steps, and inside them, the machine may lose its power.
+//! As in the server, the WAL writer uses group commit: it writes all queued work, syncs once and
+//! reports completion. The machine can lose power between or during any of these steps.
 
 use quorate_core::boundary::Input;
 use quorate_core::checkpoint::Job;
@@ -22,7 +22,7 @@ impl World {
         }
     }
 
-    /// The first index of each file of a member's log.
+    /// Returns the first Raft index of each of the member's WAL segments, in order.
     fn segment_first_indexes(&self, member: MemberId) -> Vec<u64> {
         let names = self.machines[&member]
             .disk
@@ -37,8 +37,11 @@ impl World {
     }
 
     fn process(&mut self, member: MemberId) -> &mut Process {
-        let machine = self.machines.get_mut(&member).expect("a member");
-        machine.process.as_mut().expect("a running member")
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        machine.process.as_mut().expect("the member is running")
     }
 
     pub(super) fn queue_wal_work(&mut self, member: MemberId, work: Work) {
@@ -54,10 +57,13 @@ impl World {
         self.schedule_in_process(done_ns, member, ProcessEvent::Wal(WalStage::Append));
     }
 
-    /// When a disk operation of a member is done that begins now.
+    /// Samples the completion time of a disk operation that the member starts now.
     fn disk_done_ns(&mut self, member: MemberId, typical_ns: u64, stall_ppm: u32) -> u64 {
         let now_ns = self.now_ns;
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let (done_ns, stalls) = machine.disk_done_ns(now_ns, typical_ns, stall_ppm);
         if stalls {
             self.count("disk stalled");
@@ -167,7 +173,8 @@ impl World {
         Ok(())
     }
 
-    /// The helper makes a segment. If it cannot, the log makes its own when it must.
+    /// Preallocates the next WAL segment. If this fails, the WAL creates the segment itself when it
+    /// needs one.
     pub(super) fn preallocate_segment(
         &mut self,
         member: MemberId,
@@ -190,7 +197,10 @@ impl World {
     pub(super) fn schedule_checkpoint(&mut self, member: MemberId, job: Box<Job>) {
         let sync_ns = self.options.disk.sync_ns;
         let process = self.process(member);
-        assert!(process.checkpoint.is_none(), "one checkpoint at a time");
+        assert!(
+            process.checkpoint.is_none(),
+            "only one checkpoint may be in progress"
+        );
         process.checkpoint = Some(job);
         let done_ns = self.disk_done_ns(member, sync_ns * 10, 0);
         self.schedule_in_process(done_ns, member, ProcessEvent::Checkpoint);
@@ -202,7 +212,7 @@ impl World {
             .process(member)
             .checkpoint
             .take()
-            .expect("a checkpoint is wanted");
+            .expect("a checkpoint job is pending");
         let index = job.index().0;
         let (written, completion) = replica::write_checkpoint(&mut disk, *job);
         if disk.is_powered_off() {
@@ -214,7 +224,10 @@ impl World {
         } else {
             "checkpoint failed"
         });
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         if done {
             machine.checkpoints += 1;
             machine.checkpoint_index = index;
@@ -226,7 +239,8 @@ impl World {
         Ok(())
     }
 
-    /// The log's writer cannot go on. A member whose log fails ends.
+    /// Handles a WAL error. The member exits if an injected fault explains the error; otherwise the
+    /// error is a violation.
     pub(super) fn on_wal_error(
         &mut self,
         member: MemberId,
@@ -236,7 +250,7 @@ impl World {
             return self.lose_power(member);
         }
         match error {
-            // No fault of a disk takes a name away that was there.
+            // No injected disk fault removes an existing file, so this is a bug in the member.
             WalError::Disk(error) if error.kind == DiskErrorKind::NotFound => {
                 let detail = format!(
                     "{} cannot find one of its own files: {error}",
@@ -260,7 +274,7 @@ impl World {
         }
     }
 
-    /// Reads what is on the platter, as if the power went at this moment.
+    /// Checks that the member's WAL would keep all synced entries if power were lost now.
     pub(super) fn audit_durable_wal(&mut self, member: MemberId) -> Result<(), Violation> {
         let options = self.wal_options();
         let disk = &self.machines[&member].disk;

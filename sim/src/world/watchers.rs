@@ -1,4 +1,5 @@
-//! Watchers: clients that follow some keys through one member at a time, and go on elsewhere when that one dies.
+//! Simulated watch clients. Each watches some keys on one member, and resumes on another member
+//! after a disconnect.
 
 use std::collections::BTreeSet;
 
@@ -21,42 +22,48 @@ use crate::random::{Purpose, Stream, mix};
 use crate::record::summary;
 use crate::trace::line;
 
-/// Responses that a watcher takes before it lets the member do something else.
+/// The maximum number of responses that a watcher reads in one event, before the member does other
+/// work.
 const RESPONSES_PER_READ: usize = 8;
-/// The id of a watch that no member may create.
+/// The watch ID of a deliberately invalid create request, which every member must reject.
 const INVALID_WATCH_ID: i64 = 1_000;
-/// One of so many runs ends only when quiet watches have been told of progress.
+/// One in this many runs also requires idle watches to receive a progress notification before the
+/// run ends.
 const RUNS_PER_PROGRESS: u64 = 8;
 
-/// One watcher.
+/// A simulated client with one watch stream.
 pub(super) struct Watcher {
     stream: Stream,
-    /// The longest time that it does not read.
+    /// The typical delay before the watcher reads available responses.
     think_ns: u64,
     target: Target,
-    /// How often it asks for progress or leaves, in a million times that it has read.
+    /// The probability that the watcher requests progress or reconnects after a read, in parts per
+    /// million.
     churn_ppm: u32,
-    /// The only member that it asks, if it is one of those that look in the end whether each member tells of changes.
+    /// The only member that this watcher connects to, if it is a probe that checks that member's
+    /// watches during convergence.
     probed_member: Option<MemberId>,
-    /// Events that it has heard since that end began.
+    /// The number of events received. A probe watcher's count is reset when a convergence phase
+    /// starts.
     pub(super) events: u64,
-    /// Whether it is still to be told that there is nothing new.
+    /// Whether the watcher is still waiting for a periodic progress notification.
     awaits_progress: bool,
-    /// Where it begins, until that is known.
+    /// The rule for choosing the start revisions. It is consumed by the first connection.
     start: Option<WatchStart>,
-    /// Its watches, all on one stream: the first has the id 1, and so on.
+    /// The watches on the stream. The watch at index `i` has the ID `i + 1`.
     watches: Vec<WatchChecker>,
-    /// The revisions at which it asked them to begin when it last connected.
+    /// The start revision that each watch requested on the latest connection.
     start_revisions: Vec<i64>,
     progress_notify: bool,
-    /// Whether long responses may come in parts, and the parts of one that have come.
+    /// Whether the watcher allows large responses to be fragmented. `fragments` collects the events
+    /// of an incomplete response.
     accepts_fragments: bool,
     fragments: Vec<WatchEvent>,
-    /// Whether it asks for what must be refused as well.
+    /// Whether the watcher also sends create requests that the member must reject.
     sends_invalid_requests: bool,
-    /// Where it is connected.
+    /// The member and stream that the watcher is connected to.
     connection: Option<(MemberId, StreamId)>,
-    /// Whether it will read, and when is known already.
+    /// Whether the watcher's next read is already in the event queue.
     is_read_scheduled: bool,
 }
 
@@ -90,13 +97,13 @@ impl Watcher {
         }
     }
 
-    /// One that asks only this member, for what settling writes.
+    /// Creates a watcher that watches the probe key on one fixed member.
     fn probe(seed: u64, number: u64, probed_member: MemberId) -> Self {
         let mut watcher = Self::new(seed, number, &Group::of(Work::Put), WatchWork::DEFAULT);
         watcher.probed_member = Some(probed_member);
         watcher.start = Some(WatchStart::Now);
         watcher.think_ns = 1_000_000;
-        // It takes the cluster a while to say so.
+        // Progress notifications take a long time to arrive, so only some runs wait for them.
         watcher.progress_notify = mix(seed).is_multiple_of(RUNS_PER_PROGRESS);
         watcher.watches = vec![WatchChecker {
             key: probe_key(),
@@ -115,7 +122,7 @@ impl Watcher {
                 range_end: watch.key.clone(),
                 ..watch.clone()
             };
-            // The first id is taken by then.
+            // Two invalid requests: an empty key range, and a duplicate of watch ID 1.
             [(INVALID_WATCH_ID, without_keys), (1, watch.clone())]
         });
         let invalid = invalid.filter(|_| self.sends_invalid_requests);
@@ -145,7 +152,8 @@ impl Watcher {
         }
     }
 
-    /// Decides where it begins, when it first connects to a store at this revision and compact revision.
+    /// Sets each watch's start revision for a new connection, given the member's current and
+    /// compact revisions.
     fn resolve_start_revisions(&mut self, revision: i64, compacted: i64) {
         let (start, stream) = (self.start.take(), &mut self.stream);
         for watch in &mut self.watches {
@@ -154,7 +162,8 @@ impl Watcher {
         self.start_revisions = self.watches.iter().map(|watch| watch.next).collect();
     }
 
-    /// Takes a response: for the watch that it names, or news of how far all of them are.
+    /// Reassembles a watch response and checks it against the committed log. A progress response
+    /// with watch ID -1 applies to all watches on the stream.
     fn on_response(
         &mut self,
         facts: &mut Facts,
@@ -203,20 +212,22 @@ impl Watcher {
         Ok(status)
     }
 
-    /// The member that it is connected to, or waits for and no other.
+    /// Returns the member that the watcher is connected to, or else the member that it is pinned
+    /// to.
     pub(super) fn member(&self, number: usize, members: &[MemberId]) -> Option<MemberId> {
         let pinned = (self.target == Target::Each).then(|| members[number % members.len()]);
         let pinned = self.probed_member.or(pinned);
         self.connection.map(|(member, _)| member).or(pinned)
     }
 
-    /// Where it is connected, and what it follows.
+    /// Returns the connected member and the watches, or `None` while the watcher is disconnected.
     pub(super) fn connected_watches(&self) -> Option<(MemberId, &[WatchChecker])> {
         self.connection
             .map(|(member, _)| (member, &self.watches[..]))
     }
 
-    /// What it has not heard although it is committed.
+    /// Describes why the watcher has not caught up with the committed log, or returns `None` if it
+    /// has.
     pub(super) fn unmet_condition(&self, ledger: &Ledger) -> Option<String> {
         if self.connection.is_none() {
             return Some(format!(
@@ -243,7 +254,7 @@ fn watcher_on(number: usize, member: MemberId) -> String {
     format!("watcher {number} on {}", show::member(member))
 }
 
-/// Some keys, and how they are followed.
+/// Generates a watch with a random key range and options.
 fn sample_watch(stream: &mut Stream, keys: u64) -> WatchChecker {
     let first = stream.below(keys);
     let range_end = match stream.below(4) {
@@ -260,7 +271,8 @@ fn sample_watch(stream: &mut Stream, keys: u64) -> WatchChecker {
     }
 }
 
-/// Where a watch begins at a store with this revision and compact revision; one that has begun goes on.
+/// Returns the start revision for a watch, given the store's current and compact revisions. If
+/// `start` is `None`, the watch resumes at `next`.
 fn first_revision(
     start: Option<WatchStart>,
     next: i64,
@@ -283,7 +295,8 @@ fn first_revision(
 }
 
 impl World {
-    /// From now on each of these members must tell of a change, to a watch of its own.
+    /// Starts or resets one probe watcher per member. Each member must then deliver an event to its
+    /// probe.
     pub(super) fn start_probe_watchers(&mut self, members: &BTreeSet<MemberId>) {
         for &member in members {
             let is_probe = |watcher: &Watcher| watcher.probed_member == Some(member);
@@ -299,14 +312,14 @@ impl World {
         }
     }
 
-    /// A member is gone for good: its own watch goes on elsewhere.
+    /// Lets the probe watcher of a removed member connect to other members.
     pub(super) fn unpin_probe_watcher(&mut self, member: MemberId) {
         for watcher in &mut self.watchers {
             watcher.probed_member = watcher.probed_member.filter(|probed| *probed != member);
         }
     }
 
-    /// Whether a member has told its own watch of a change.
+    /// Returns whether `member` has delivered an event to its probe watcher.
     pub(super) fn has_delivered_watch_event(&self, member: MemberId) -> bool {
         let mut own = self
             .watchers
@@ -324,7 +337,9 @@ impl World {
         }
         let leader = leader.filter(|_| members.len() > 1);
         let member = match (watcher.target, leader) {
-            _ if watcher.probed_member.is_some() => watcher.probed_member.expect("just looked at"),
+            _ if watcher.probed_member.is_some() => {
+                watcher.probed_member.expect("the match guard checked this")
+            }
             (Target::Each, _) => members[number % members.len()],
             (Target::Leader, Some(leader)) => leader,
             (Target::Follower, Some(leader)) => {
@@ -334,7 +349,10 @@ impl World {
             _ => *watcher.stream.pick(&members),
         };
         let retry_ns = watcher.stream.with_tail(100_000_000);
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let now = machine.clock.read(self.now_ns);
         let Some(process) = machine.process.as_mut().filter(|_| !machine.is_paused) else {
             return self.schedule(self.now_ns + retry_ns, Event::WatcherConnects(number));
@@ -355,7 +373,7 @@ impl World {
         self.schedule_step(member, self.now_ns + 1_000);
     }
 
-    /// Its member is gone; it goes on at another one.
+    /// Resets a watcher's connection state and schedules a reconnect.
     pub(super) fn on_watcher_disconnected(&mut self, number: usize) {
         let watcher = &mut self.watchers[number];
         watcher.connection = None;
@@ -366,15 +384,19 @@ impl World {
         self.schedule(self.now_ns + after_ns, Event::WatcherConnects(number));
     }
 
-    /// After a turn: the hub follows the store, and those that have something to hear will read it.
+    /// Advances the member's watch hub after a node step, and schedules a read for each stream that
+    /// has responses ready.
     pub(super) fn serve_watches(
         &mut self,
         member: MemberId,
         advanced: bool,
     ) -> Result<(), Violation> {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let now = machine.clock.read(self.now_ns);
-        let process = machine.process.as_mut().expect("a running member");
+        let process = machine.process.as_mut().expect("the member is running");
         if advanced || process.hub.deadline() <= now {
             process.hub.advance(now, &process.node.view());
         }
@@ -389,10 +411,11 @@ impl World {
         Ok(())
     }
 
-    /// Each watch of a member would go on where its client is.
+    /// Checks that each watch cursor on `member` is consistent with the events that its client has
+    /// received.
     pub(super) fn inspect_watches(&self, member: MemberId) -> Result<(), Violation> {
         let process = self.machines[&member].process.as_ref();
-        let process = process.expect("a running member");
+        let process = process.expect("the member is running");
         for (stream, number) in &process.streams {
             let Watcher {
                 watches,
@@ -428,7 +451,7 @@ impl World {
         }
     }
 
-    /// The watcher reads what there is.
+    /// Reads and checks up to `RESPONSES_PER_READ` responses from the watcher's stream.
     pub(super) fn read_watch_stream(
         &mut self,
         member: MemberId,
@@ -440,11 +463,15 @@ impl World {
             let Some((_, stream)) = watcher.connection.filter(|(at, _)| *at == member) else {
                 return Ok(());
             };
-            let machine = self.machines.get_mut(&member).expect("a member");
-            let process = machine.process.as_mut().expect("a running member");
+            let machine = self
+                .machines
+                .get_mut(&member)
+                .expect("the member has a machine");
+            let process = machine.process.as_mut().expect("the member is running");
             let view = process.node.view();
             let Some(response) = process.hub.next(stream, &view) else {
-                // The hub may name it again at once: reading far is done in slices.
+                // The hub scans long histories in slices, so the stream may become ready again
+                // immediately.
                 self.schedule_step(member, self.now_ns + 1_000);
                 self.maybe_churn_watcher(member, number);
                 return Ok(());
@@ -466,7 +493,7 @@ impl World {
             let watcher = &mut self.watchers[number];
             watcher.events += response.events.len() as u64;
             if self.corruption.any_altered() {
-                continue; // What it heard may come from altered data.
+                continue; // The events may come from corrupted data, so skip the checks.
             }
             let bytes_max = self.options.load.watch_response_bytes_max;
             let status = watcher.on_response(&mut self.facts, &self.ledger, &response, bytes_max);
@@ -495,7 +522,8 @@ impl World {
         Ok(())
     }
 
-    /// Now and then a watcher asks how far it is, or goes on at another member.
+    /// Randomly makes a watcher request progress or reconnect. Returns whether the watcher is no
+    /// longer connected to `member`.
     fn maybe_churn_watcher(&mut self, member: MemberId, number: usize) -> bool {
         let (now_ns, is_injecting_faults) = (self.now_ns, self.is_injecting_faults());
         let watcher = &mut self.watchers[number];
@@ -510,9 +538,12 @@ impl World {
             self.reconnect(member, stream, number);
             return true;
         }
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let now = machine.clock.read(now_ns);
-        let process = machine.process.as_mut().expect("a running member");
+        let process = machine.process.as_mut().expect("the member is running");
         let view = process.node.view();
         let request = pb::WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
@@ -523,8 +554,11 @@ impl World {
     }
 
     fn reconnect(&mut self, member: MemberId, stream: StreamId, number: usize) {
-        let machine = self.machines.get_mut(&member).expect("a member");
-        let process = machine.process.as_mut().expect("a running member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
+        let process = machine.process.as_mut().expect("the member is running");
         process.hub.close(stream);
         process.streams.remove(&stream);
         self.on_watcher_disconnected(number);
@@ -546,7 +580,7 @@ mod tests {
         let mut watcher = (0..20)
             .map(|number| Watcher::new(1, number, &group, work))
             .find(|watcher| watcher.watches.len() == 3)
-            .expect("some have three");
+            .unwrap();
         let ledger = Ledger::new(Model::new(1));
         let mut receive = |watch_id| {
             let response = pb::WatchResponse {

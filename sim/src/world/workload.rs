@@ -1,4 +1,4 @@
-//! What clients do: the drawing of operations.
+//! The workload generator: samples each simulated client's next operation.
 
 use std::fmt;
 
@@ -15,37 +15,39 @@ use crate::check::show;
 use crate::load::Work;
 use crate::record::summary::{self, Summary};
 
-/// One operation of a client.
+/// An operation that a simulated client sends to a member.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    /// Through the log.
+    /// A request that is proposed through the Raft log.
     Propose(Box<pb::InternalRaftRequest>),
     /// A linearizable read.
     Read(pb::RangeRequest),
-    /// A read of what the member has.
+    /// A read from the member's local store, which may be stale.
     SerializableRead(pb::RangeRequest),
-    /// A transaction that changes nothing.
+    /// A read-only transaction.
     ReadTxn(pb::TxnRequest),
-    /// A renewal of a lease.
+    /// Renews the lease with this ID.
     Renew(i64),
-    /// What is left of a lease.
+    /// Queries the remaining TTL of the lease with this ID.
     TimeToLive(i64),
-    /// All leases.
+    /// Lists all leases.
     Leases,
-    /// Whether the user may see or renew a lease, or see all.
+    /// Checks whether the user may access a lease, or list all leases if the ID is `None`. The flag
+    /// is `true` for a renewal and `false` for a read.
     Permit(Option<i64>, bool),
-    /// A checkpoint at once.
+    /// Forces an immediate checkpoint.
     Checkpoint,
-    /// An image of all data.
+    /// Downloads a snapshot of all data.
     Backup,
-    /// Leadership to another member.
+    /// Transfers leadership to another member.
     Transfer,
-    /// Other members.
+    /// Adds, promotes, updates or removes a member.
     ChangeMembers(MembersChange),
 }
 
 impl Call {
-    /// What it is, in bytes.
+    /// Encodes the operation as bytes for the trace hash. For a proposal, these bytes are the
+    /// protobuf request without its header.
     pub(super) fn digest(&self) -> Vec<u8> {
         match self {
             Self::Propose(request) => request.encode_to_vec(),
@@ -60,7 +62,7 @@ impl Call {
 }
 
 impl Call {
-    /// What it is, in a few words.
+    /// Returns a short description of the operation for reports.
     pub(super) fn describe(&self) -> Summary {
         let text = match self {
             Self::Propose(request) => return summary::proposal(request),
@@ -113,25 +115,26 @@ impl fmt::Display for Call {
     }
 }
 
-/// Each client has so many ids for its leases.
+/// The size of each client's range of lease IDs.
 pub(super) const LEASES_PER_CLIENT: u64 = 100_000;
-/// Keys are this and a letter.
+/// The prefix of the shared workload keys. One letter follows it.
 const KEY_PREFIX: &str = "key-";
-/// Registers are this and a number: before all other keys, since deletions reach from some key to the last one.
+/// The prefix of the register keys. It sorts before the other workload keys, so open-ended range
+/// deletes never remove a register.
 pub(super) const REGISTER_PREFIX: &str = "cell-";
 
-/// What key this number stands for.
+/// Returns the shared workload key with this number: `key-a` for 0, `key-b` for 1, and so on.
 pub(super) fn key(number: u64) -> Bytes {
-    let letter = char::from(b'a' + u8::try_from(number).expect("few keys"));
+    let letter = char::from(b'a' + u8::try_from(number).expect("the key number fits in a byte"));
     Bytes::from(format!("{KEY_PREFIX}{letter}"))
 }
 
-/// The key of a register.
+/// Returns the key of the register with this number.
 fn register(number: u64) -> Bytes {
     Bytes::from(format!("{REGISTER_PREFIX}{number}"))
 }
 
-/// A request of one kind.
+/// Builds a proposal. `fill` sets the one request field that it uses.
 pub(super) fn propose(fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Call {
     let mut request = pb::InternalRaftRequest::default();
     fill(&mut request);
@@ -158,7 +161,7 @@ fn read(range: pb::RangeRequest, is_local: bool) -> Call {
     }
 }
 
-/// One key, as it is now.
+/// Returns a request that reads one key at the current revision.
 pub(super) fn get_key(key: Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key,
@@ -166,7 +169,7 @@ pub(super) fn get_key(key: Bytes) -> pb::RangeRequest {
     }
 }
 
-/// The condition that a property of a key has this value.
+/// Returns a transaction comparison that tests one field of `key` for equality.
 pub(super) fn equals(key: Bytes, operand: TargetUnion) -> pb::Compare {
     let target = match operand {
         TargetUnion::Version(_) => CompareTarget::Version,
@@ -184,17 +187,17 @@ pub(super) fn equals(key: Bytes, operand: TargetUnion) -> pb::Compare {
     }
 }
 
-/// What settling writes to.
+/// Returns the key that liveness probes write to.
 pub(super) fn probe_key() -> Bytes {
     Bytes::from_static(b"probe")
 }
 
-/// A lease that only settling asks for, as short as the cluster allows.
+/// Returns a grant request for a probe lease, which gets the cluster's minimum TTL.
 pub(super) fn probe_grant(id: i64) -> Call {
     propose(|request| request.lease_grant = Some(pb::LeaseGrantRequest { ttl: 1, id }))
 }
 
-/// A put that only settling makes.
+/// Returns a liveness probe that writes `number` to the probe key.
 pub(super) fn probe_put(number: u64) -> Call {
     put(pb::PutRequest {
         key: probe_key(),
@@ -204,7 +207,7 @@ pub(super) fn probe_put(number: u64) -> Call {
 }
 
 impl Client {
-    /// The next operation.
+    /// Generates the client's next operation, according to its workload.
     pub(super) fn next_call(&mut self, now_ns: u64) -> Call {
         if let Some(session) = &mut self.session {
             return session.next_call(now_ns, self.revision_seen, &mut self.stream);
@@ -238,7 +241,7 @@ impl Client {
             Work::Selection => self.sample_filtered_range(),
             Work::Bulk => self.sample_bulk_call(),
             Work::Lease(_) | Work::Lock(_) | Work::Election(_) | Work::Watch(_) => {
-                unreachable!("sessions and watchers are not drawn here")
+                unreachable!("sessions and watchers generate their own requests")
             }
         }
     }
@@ -259,7 +262,7 @@ impl Client {
         }
     }
 
-    /// Reads a key, and swaps it the next time.
+    /// Alternates between reading a key and a compare-and-swap on that key.
     fn sample_cas_call(&mut self) -> Call {
         if let Some(key) = self.cas_key.take() {
             let request = self.sample_put();
@@ -270,7 +273,8 @@ impl Client {
         Call::Read(get)
     }
 
-    /// Something that can be judged without knowing the log: a single key that only such operations touch.
+    /// Generates a single-key operation on a register. No other workload writes these keys, so
+    /// their history can be checked for linearizability without the Raft log.
     fn sample_register_call(&mut self) -> Call {
         let key = register(self.stream.below(self.group.keys));
         let value = Bytes::from(format!("{}.{}", self.number, self.operation));
@@ -361,7 +365,8 @@ impl Client {
         }
     }
 
-    /// One key, a few, or all from one on.
+    /// Samples a (key, range end) pair that covers one key, a few keys, or all keys from a start
+    /// key on.
     pub(super) fn sample_key_range(&mut self) -> (Bytes, Bytes) {
         let first = self.stream.below(self.group.keys);
         let end = match self.stream.below(10) {
@@ -395,7 +400,7 @@ impl Client {
         }
     }
 
-    /// Some of a range, by revisions or by order.
+    /// Generates a range read with random revision filters and sort options.
     fn sample_filtered_range(&mut self) -> Call {
         let range = self.sample_range();
         let (is_local, seen) = (self.stream.chance(500_000), self.revision_seen.max(1));
@@ -421,7 +426,8 @@ impl Client {
         get_key(self.sample_key())
     }
 
-    /// Puts this if the key is as it was seen last, else reads it.
+    /// Returns a transaction that executes `put` if the key is unchanged since the client last read
+    /// it, and otherwise reads the key.
     fn compare_and_swap(&self, put: pb::PutRequest) -> pb::TxnRequest {
         let read = get_key(put.key.clone());
         pb::TxnRequest {
@@ -431,13 +437,15 @@ impl Client {
         }
     }
 
-    /// The condition that a key is as it was seen last.
+    /// Returns a comparison that succeeds if the key's mod revision is the one that the client last
+    /// read.
     fn unchanged_since_read(&self, key: Bytes) -> pb::Compare {
         let seen = self.mod_revisions.get(&key).copied().unwrap_or(0);
         equals(key, TargetUnion::ModRevision(seen))
     }
 
-    /// A transaction that changes nothing; in half of them there is nothing but conditions, if there are any.
+    /// Generates a read-only transaction. At least half of these have no operations, only
+    /// comparisons.
     fn sample_read_txn(&mut self) -> pb::TxnRequest {
         let compares = self.stream.below(3);
         let compare = (0..compares).map(|_| self.sample_compare()).collect();
@@ -459,7 +467,7 @@ impl Client {
         }
     }
 
-    /// A transaction of anything, as long as it is a legal one that writes.
+    /// Generates a random, possibly nested transaction that is valid and contains a write.
     pub(super) fn sample_txn(&mut self) -> pb::TxnRequest {
         loop {
             let txn = self.sample_any_txn(2);

@@ -1,4 +1,4 @@
-//! A program, and what it needs beside it to run where nothing else is.
+//! Reads an ELF binary and the shared libraries that it needs in an otherwise empty container.
 
 use std::fs;
 use std::path::Path;
@@ -6,13 +6,13 @@ use std::process::Command;
 
 use crate::error::Error;
 
-/// A program with the libraries that it is linked with: none, if it is static.
+/// An executable and its shared libraries. A static executable has none.
 #[derive(Debug)]
 pub(crate) struct Binary {
     pub(crate) content: Vec<u8>,
-    /// In the words of container images.
+    /// The OCI name of the CPU architecture: `amd64` or `arm64`.
     pub(crate) architecture: &'static str,
-    /// Paths without the leading slash, and contents.
+    /// Each shared library's path, without the leading slash, and its content.
     pub(crate) libraries: Vec<(String, Vec<u8>)>,
 }
 
@@ -36,7 +36,7 @@ impl Binary {
     }
 }
 
-/// What the header of an ELF file says.
+/// Returns the OCI architecture name from an ELF header, or `None` for an unsupported file.
 fn architecture(content: &[u8]) -> Option<&'static str> {
     match (content.get(..4)?, content.get(18..20)?) {
         (b"\x7fELF", [0x3e, 0]) => Some("amd64"),
@@ -52,12 +52,15 @@ fn libraries(path: &Path) -> Result<Vec<(String, Vec<u8>)>, Error> {
         error,
     })?;
     if !output.status.success() {
-        // Static programs are none of its business.
+        // `ldd` fails on a static binary, which needs no libraries.
         return Ok(Vec::new());
     }
     let mut libraries = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
-        // `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, `/lib64/ld-linux-x86-64.so.2 (0x…)`, `linux-vdso.so.1 (0x…)`
+        // `ldd` prints lines in three forms:
+        // libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)
+        // /lib64/ld-linux-x86-64.so.2 (0x…)
+        // linux-vdso.so.1 (0x…)
         let (name, location) = line.split_once("=>").unwrap_or((line, line));
         if location.trim() == "not found" {
             return Err(Error::MissingLibrary {

@@ -1,9 +1,9 @@
-//! What can be wrong with a release.
+//! Errors of the release tool.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why there is no image, or what a list of crates lacks.
+/// A failure to build the container image or to verify an SBOM.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("cannot read {}: {error}", path.display())]

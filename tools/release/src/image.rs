@@ -1,9 +1,9 @@
-//! An image in the layout of the Open Container Initiative, in one tar:
+//! Writes a container image as a tar archive in the OCI image layout.
 //!
 //! ```text
 //!   oci-layout
 //!   index.json ─► manifest ─► config, layer       (blobs/sha256/…, named by their digests)
-//!   manifest.json ─► config, layer                (what `docker load` reads before version 25)
+//!   manifest.json ─► config, layer                (read by `docker load` before version 25)
 //! ```
 
 use std::io::{self, Write};
@@ -18,10 +18,11 @@ use crate::layer::Layer;
 
 const NAME: &str = "quorate";
 
-/// Where a container starts, and where data lie if no flag says otherwise: as in etcd's image.
+/// The container's working directory, and so the parent of the default data directory. It matches
+/// etcd's container image.
 const WORKING_DIR: &str = "/var/lib/etcd/";
 
-/// What an image says of itself.
+/// Metadata for the container image's configuration and labels.
 #[derive(Debug)]
 pub(crate) struct ImageMetadata<'a> {
     pub(crate) architecture: &'a str,
@@ -30,7 +31,7 @@ pub(crate) struct ImageMetadata<'a> {
     pub(crate) created: u32,
 }
 
-/// A part of the image, which others name by its digest.
+/// A content-addressed part of the container image: its layer, configuration or manifest.
 struct Blob {
     media_type: &'static str,
     digest: String,
@@ -75,7 +76,7 @@ pub(crate) fn write(
 ) -> io::Result<()> {
     let mut layer_tar = Vec::new();
     layer.write(metadata.created, &mut layer_tar)?;
-    // The encoder writes no time and no name.
+    // The gzip header has no timestamp or file name, so the output is reproducible.
     let mut compressed = GzEncoder::new(Vec::new(), Compression::default());
     compressed.write_all(&layer_tar)?;
     let compressed = Blob::new(
@@ -131,8 +132,8 @@ pub(crate) fn write(
     tar.finish()
 }
 
-/// How a container starts: with the command, ports and folder of etcd's image, and no entry point, so that
-/// `docker run IMAGE etcdctl version` works.
+/// Returns the image configuration, with the same command, ports and working directory as etcd's
+/// image. It has no entrypoint, so that `docker run IMAGE etcdctl version` works.
 fn config(metadata: &ImageMetadata<'_>, layer_digest: &str) -> Value {
     let created = created(metadata);
     json!({
@@ -167,6 +168,6 @@ fn labels(metadata: &ImageMetadata<'_>) -> Value {
 
 fn created(metadata: &ImageMetadata<'_>) -> String {
     jiff::Timestamp::from_second(metadata.created.into())
-        .expect("four bytes of seconds end in 2106")
+        .expect("any u32 is a valid Unix timestamp")
         .to_string()
 }

@@ -1,4 +1,5 @@
-//! The files that a container sees, equal to the byte whenever they are written: sorted, of root, with one time.
+//! Builds the container's root filesystem as a reproducible tar layer: entries are sorted, owned by
+//! root and share one timestamp.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -8,11 +9,11 @@ use base64::engine::general_purpose::STANDARD;
 use tar::{Builder, EntryType, Header};
 use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 
-/// Users that exist for programs that ask who they are.
+/// Contents of `/etc/passwd`, for processes that look up their own user.
 const PASSWD: &str = "root:x:0:0:root:/root:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/home/nonroot:/sbin/nologin\n";
 const GROUPS: &str = "root:x:0:\nnonroot:x:65532:\n";
 
-/// `/etc/hosts` first, then the name server.
+/// Contents of `/etc/nsswitch.conf`: resolve names through `/etc/hosts` first, then DNS.
 const NSSWITCH: &str = "hosts: files dns\n";
 
 #[derive(Debug)]
@@ -24,16 +25,17 @@ enum Entry {
         mode: u32,
         content: Vec<u8>,
     },
-    /// Another name of an entry before it.
+    /// A hard link to the earlier entry at this path.
     HardLink(String),
 }
 
-/// Files by their paths, without a leading slash. A folder comes before what is in it.
+/// The layer's entries by path, without a leading slash. Sorting puts each directory before its
+/// contents.
 #[derive(Debug, Default)]
 pub(crate) struct Layer(BTreeMap<String, Entry>);
 
 impl Layer {
-    /// What programs expect of any system, and etcd's folders for data.
+    /// Adds the basic system files, the CA bundle, `/tmp` and etcd's data directories.
     pub(crate) fn add_base_files(&mut self) {
         for (path, content) in [
             ("etc/passwd", PASSWD),
@@ -57,9 +59,9 @@ impl Layer {
         self.add_file(path, 0o755, content);
     }
 
-    /// A second name for the file at `of`, which is sorted before it.
+    /// Adds `path` as a hard link to `target`, which must sort before `path`.
     pub(crate) fn add_hard_link(&mut self, path: &str, target: &str) {
-        assert!(target < path, "a link follows what it leads to");
+        assert!(target < path, "a hard link must sort after its target");
         self.0
             .insert(path.to_owned(), Entry::HardLink(target.to_owned()));
     }
@@ -109,14 +111,15 @@ impl Layer {
     }
 }
 
-/// Those that browsers trust, as PEM. The machine that makes the image may trust others.
+/// Returns Mozilla's root CA certificates as PEM. The build machine's own trust store is not used,
+/// because it may contain other CAs.
 fn ca_bundle() -> String {
     let mut text = String::new();
     for certificate in TLS_SERVER_ROOT_CERTS {
         text.push_str("-----BEGIN CERTIFICATE-----\n");
         let encoded = STANDARD.encode(certificate);
         for line in encoded.as_bytes().chunks(64) {
-            text.push_str(std::str::from_utf8(line).expect("base64 is text"));
+            text.push_str(std::str::from_utf8(line).expect("base64 is ASCII"));
             text.push('\n');
         }
         text.push_str("-----END CERTIFICATE-----\n");

@@ -1,8 +1,8 @@
-//! quorate-release: writes the container image of a release, without a container engine, and checks its lists of crates.
-//! `ci/release.sh` calls it.
+//! `quorate-release` builds a release's OCI container image without a container engine, and checks
+//! its SBOMs. `ci/release.sh` runs it.
 //!
 //! ```text
-//!   programs ─► layer (what a container sees) ─► image (blobs, their digests, and what names them) ─► one tar
+//!   binaries ─► layer (root filesystem) ─► image (blobs, manifest, index) ─► tar archive
 //! ```
 #![forbid(unsafe_code)]
 
@@ -62,7 +62,7 @@ struct Image {
     created: u32,
 }
 
-/// The names of etcd's programs, and ours.
+/// Pairs of an etcd binary's name and the name of its Quorate replacement.
 const BINARIES: [(&str, &str); 3] = [
     ("etcd", "quorate"),
     ("etcdctl", "quoratectl"),
@@ -119,7 +119,8 @@ fn build_image(options: &Image) -> Result<(), Error> {
     write_atomically(&options.output, &layer, &metadata).map_err(write_error)
 }
 
-/// An image that could not be written whole leaves no file that looks like one.
+/// Writes the image to a temporary file and renames it, so that a failure leaves no partial image
+/// at `output`.
 fn write_atomically(
     output: &Path,
     layer: &Layer,

@@ -1,4 +1,4 @@
-//! The crates that a program was built from: those that it holds itself must be in the list that lies beside it.
+//! Checks that a CycloneDX SBOM lists every crate that cargo-auditable recorded in a binary.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -36,7 +36,8 @@ pub(crate) fn check(binary: &Path, sbom: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Names and versions: of the program, and of what it is built from.
+/// Returns `"<name> <version>"` for the SBOM's root component and all its dependencies, or `None`
+/// if the SBOM is malformed.
 fn parse_components(sbom: &[u8]) -> Option<BTreeSet<String>> {
     let sbom: Value = serde_json::from_slice(sbom).ok()?;
     let components = sbom["components"].as_array()?.iter();

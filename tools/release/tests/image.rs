@@ -1,4 +1,5 @@
-//! The image, read as a container engine reads it. Any program will do for those of a release.
+//! Tests that read the generated OCI image as a container engine would. An arbitrary executable
+//! replaces the release binaries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 const TOOL: &str = env!("CARGO_BIN_EXE_quorate-release");
 
-/// A small program that every Linux has.
+/// A small executable that exists on every Linux system.
 const SAMPLE_BINARY: &str = "/bin/sh";
 
 fn build_image(directory: &Path, output: &str) -> Output {
@@ -22,29 +23,29 @@ fn build_image(directory: &Path, output: &str) -> Output {
         .args(["--version", "1.2.3", "--revision", "c0ffee"])
         .args(["--created", "1700000000"])
         .output()
-        .expect("it starts")
+        .unwrap()
 }
 
 fn binaries_directory() -> tempfile::TempDir {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().unwrap();
     for name in ["quorate", "quoratectl", "quorateutl"] {
-        fs::copy(SAMPLE_BINARY, directory.path().join(name)).expect("a copy");
+        fs::copy(SAMPLE_BINARY, directory.path().join(name)).unwrap();
     }
     directory
 }
 
-/// Files of a tar with their contents, or with `-> target`.
+/// Returns the entries of a tar archive by path. The content of a link is `-> target`.
 fn files(tar: &[u8]) -> BTreeMap<String, Vec<u8>> {
     let mut archive = tar::Archive::new(tar);
-    let entries = archive.entries().expect("a tar");
+    let entries = archive.entries().unwrap();
     entries
         .map(|entry| {
-            let mut entry = entry.expect("a whole tar");
-            let path = entry.path().expect("a path").display().to_string();
-            let link = entry.link_name().expect("a path");
+            let mut entry = entry.unwrap();
+            let path = entry.path().unwrap().display().to_string();
+            let link = entry.link_name().unwrap();
             let mut content =
                 link.map_or_else(Vec::new, |to| format!("-> {}", to.display()).into_bytes());
-            entry.read_to_end(&mut content).expect("a whole file");
+            entry.read_to_end(&mut content).unwrap();
             (path, content)
         })
         .collect()
@@ -56,9 +57,9 @@ fn digest(content: &[u8]) -> String {
     format!("sha256:{digits}")
 }
 
-/// The blob that a descriptor names, whole.
+/// Returns the blob that `descriptor` refers to, after verifying its digest and size.
 fn resolve_blob<'a>(files: &'a BTreeMap<String, Vec<u8>>, descriptor: &Value) -> &'a [u8] {
-    let reference = descriptor["digest"].as_str().expect("a digest");
+    let reference = descriptor["digest"].as_str().unwrap();
     let blob = &files[&format!("blobs/{}", reference.replace(':', "/"))];
     assert_eq!(digest(blob), reference);
     assert_eq!(descriptor["size"], blob.len());
@@ -66,7 +67,7 @@ fn resolve_blob<'a>(files: &'a BTreeMap<String, Vec<u8>>, descriptor: &Value) ->
 }
 
 fn parse_json(content: &[u8]) -> Value {
-    serde_json::from_slice(content).expect("JSON")
+    serde_json::from_slice(content).unwrap()
 }
 
 #[test]
@@ -74,7 +75,7 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     let directory = binaries_directory();
     let built = build_image(directory.path(), "image.tar");
     assert!(built.status.success(), "{built:?}");
-    let image = files(&fs::read(directory.path().join("image.tar")).expect("an image"));
+    let image = files(&fs::read(directory.path().join("image.tar")).unwrap());
 
     assert_eq!(
         parse_json(&image["oci-layout"])["imageLayoutVersion"],
@@ -86,7 +87,7 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     let compressed = resolve_blob(&image, &manifest["layers"][0]);
     let mut layer = Vec::new();
     let decompressed = GzDecoder::new(compressed).read_to_end(&mut layer);
-    decompressed.expect("a whole layer");
+    decompressed.unwrap();
     assert_eq!(config["rootfs"]["diff_ids"], json!([digest(&layer)]));
 
     assert_eq!(config["config"]["Cmd"], json!(["/usr/local/bin/etcd"]));
@@ -98,7 +99,7 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     assert_eq!(config["created"], "2023-11-14T22:13:20Z");
 
     let rootfs = files(&layer);
-    let binary = fs::read(SAMPLE_BINARY).expect("a program");
+    let binary = fs::read(SAMPLE_BINARY).unwrap();
     for (etcd_name, quorate_name) in [
         ("etcd", "quorate"),
         ("etcdctl", "quoratectl"),
@@ -114,12 +115,12 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     let trusted = rootfs["etc/ssl/certs/ca-certificates.crt"].split(|byte| *byte == b'\n');
     let certificates = trusted.filter(|line| *line == b"-----BEGIN CERTIFICATE-----");
     assert!(certificates.count() > 100);
-    // This program is no static one: what loads it comes along.
+    // The sample binary is dynamically linked, so the layer must include the dynamic loader.
     assert!(rootfs.keys().any(|path| path.contains("/ld-")));
 
     let docker = parse_json(&image["manifest.json"]);
     assert_eq!(docker[0]["RepoTags"], json!(["quorate:1.2.3"]));
-    let reference = docker[0]["Layers"][0].as_str().expect("a path");
+    let reference = docker[0]["Layers"][0].as_str().unwrap();
     assert!(image[reference] == compressed);
 }
 
@@ -130,15 +131,15 @@ fn build_is_reproducible() {
         let built = build_image(directory.path(), output);
         assert!(built.status.success(), "{built:?}");
     }
-    let [first, second] = ["first.tar", "second.tar"]
-        .map(|name| fs::read(directory.path().join(name)).expect("made"));
+    let [first, second] =
+        ["first.tar", "second.tar"].map(|name| fs::read(directory.path().join(name)).unwrap());
     assert!(first == second);
 }
 
 #[test]
 fn invalid_or_missing_binary_is_reported_by_name() {
     let directory = binaries_directory();
-    fs::write(directory.path().join("quoratectl"), "#!/bin/sh").expect("a file");
+    fs::write(directory.path().join("quoratectl"), "#!/bin/sh").unwrap();
     let rejected = build_image(directory.path(), "image.tar");
     let error = String::from_utf8_lossy(&rejected.stderr);
     assert!(!rejected.status.success());
@@ -146,7 +147,7 @@ fn invalid_or_missing_binary_is_reported_by_name() {
         error.contains("quoratectl is not a Linux executable"),
         "{error}"
     );
-    fs::remove_file(directory.path().join("quoratectl")).expect("it was there");
+    fs::remove_file(directory.path().join("quoratectl")).unwrap();
     let rejected = build_image(directory.path(), "image.tar");
     let error = String::from_utf8_lossy(&rejected.stderr);
     assert!(error.contains("cannot read ./quoratectl"), "{error}");

@@ -1,4 +1,5 @@
-//! `backup list`: the logs that are backed up, and from when to when each reaches.
+//! `backup list`: prints each backup timeline with the range of times and revisions that it can
+//! restore.
 
 use quorate_backup::{Moment, Summary, Timeline};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
@@ -53,19 +54,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One timeline.
+/// The output row for one timeline.
 struct Row<'a> {
     cluster: u64,
     name: &'a str,
     timeline: &'a Timeline,
-    /// The first state that can be had: revision and time. None before the first image is whole.
+    /// The earliest restorable revision and its time, or `None` until the first snapshot is
+    /// uploaded.
     from: Option<(i64, Moment)>,
     to: (i64, Moment),
     remark: String,
 }
 
 impl<'a> Row<'a> {
-    /// None for a timeline of which only a head is left.
+    /// Returns `None` for a timeline that has no snapshot or log segment left, only a head object.
     fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
         let timeline = &summary.timeline;
         let (from, to) = (timeline.images.first(), timeline.newest()?);

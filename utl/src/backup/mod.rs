@@ -1,9 +1,10 @@
-//! `backup`: what members have backed up by themselves, looked at and restored. etcdutl has no such command.
+//! `backup`: lists, verifies and restores the automatic backups that members write. etcdutl has no
+//! such command.
 //!
 //! ```text
-//!   a place ─► Inventory ─► list
-//!                └─► Plan ───► Rebuilt: image, then its log ─┬─► restore   the first data of a new cluster
-//!                                                            └─► verify    the same aside, read again, removed
+//!   backup target ─► Inventory ─► list
+//!                      └─► Plan ─► snapshot + log replay ─┬─► restore: a new data directory
+//!                                                         └─► verify: a temporary one, reread
 //! ```
 
 pub(crate) mod list;
@@ -48,7 +49,7 @@ pub(crate) const TIMELINE: Flag = Flag::new(
      newest cluster's)",
 );
 
-/// What the arguments name.
+/// The backup target named on the command line, with an inventory of each cluster in it.
 struct BackupSource {
     storage: BackupTarget,
     clusters: Vec<Inventory>,
@@ -69,7 +70,8 @@ impl BackupSource {
         Ok(Self { storage, clusters })
     }
 
-    /// The cluster that is asked for, or the only one.
+    /// Returns the cluster selected by `--cluster`, which may be omitted if the target holds only
+    /// one.
     fn cluster(&self, arguments: &Arguments) -> Result<&Inventory, Failure> {
         let clusters = &self.clusters;
         let ids = || {
@@ -100,7 +102,8 @@ impl BackupSource {
     }
 }
 
-/// Adds the heads to a cluster's listing.
+/// Builds a cluster's inventory from its object listing and its heads (the leaders' progress
+/// records).
 async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inventory, Failure> {
     let id = cluster.id;
     let heads = storage.heads(id).await.map_err(Failure::general)?;
@@ -109,13 +112,14 @@ async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inve
     if inventory.timelines().iter().all(is_complete) {
         return Ok(inventory);
     }
-    // The heads are newer than the listing, so what seems missing may just have been uploaded.
+    // List again: the heads were read after the listing, so an object that seems missing may have
+    // just been uploaded.
     let catalog = storage.catalog(Some(id)).await.map_err(Failure::general)?;
     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
     Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))
 }
 
-/// Chooses the objects for the state that the flags ask for.
+/// Selects the snapshot and log segments that are needed to restore `target`.
 fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
     let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
     let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;
@@ -126,12 +130,12 @@ fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Res
 
 fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        // A closed standard error is no reason to fail a restore.
+        // A closed stderr must not fail a restore.
         let _ = writeln!(std::io::stderr(), "Warning: {warning}");
     }
 }
 
-/// The state that the flags ask for.
+/// Parses `--revision` and `--time` into the point to restore. The default is the latest state.
 fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
     let (revision, time) = (arguments.uint("revision"), arguments.text("time"));
     match (revision, time) {
@@ -160,7 +164,7 @@ fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
     }
 }
 
-/// Runs a command that waits for a place.
+/// Runs an async command to completion on a single-threaded runtime.
 fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

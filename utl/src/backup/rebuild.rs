@@ -1,4 +1,5 @@
-//! A state, built again of an image and the log after it, through the code that members apply their log with.
+//! Point-in-time recovery: loads a full snapshot and replays the backed-up Raft log on it, using
+//! the same apply code as a member.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -20,29 +21,30 @@ use sha2::{Digest as _, Sha256};
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 
-/// An image ends with its SHA-256.
+/// The length of the SHA-256 digest at the end of a snapshot.
 const DIGEST_BYTES: usize = 32;
 
-/// Segments that are asked for at the same time.
+/// The number of log segments that are fetched concurrently.
 const CONCURRENT_READS: usize = 8;
 
-/// The members of the state are replaced; what learners there were does not matter.
+/// No learner limit applies during the replay, because the restore replaces the membership anyway.
 const LEARNERS_MAX: usize = usize::MAX;
 
-/// A state, and how it was come to.
+/// The state restored from a backup, with a description of its origin.
 pub(super) struct RebuiltState {
     pub(super) replay: Replay,
-    /// When the state was that.
+    /// The point in time that the state corresponds to.
     pub(super) time: Moment,
-    /// Where it began.
+    /// The full snapshot that the replay started from.
     pub(super) snapshot: Object,
-    /// Entries that were applied to that.
+    /// The number of Raft entries that were applied on top of the snapshot.
     pub(super) entries: u64,
-    /// Reasons why this may not be the state that the operator means.
+    /// Reasons why this state may differ from the one that the operator intended.
     pub(super) warnings: Vec<String>,
 }
 
-/// Builds the state that is wanted. What has to lie on a disk for it lies in `scratch`, and is removed.
+/// Rebuilds the state at `target`. A remote snapshot is downloaded to a temporary file in
+/// `scratch`.
 pub(super) async fn rebuild(
     storage: &BackupTarget,
     mut plan: Plan,
@@ -61,7 +63,8 @@ pub(super) async fn rebuild(
         Ok::<_, Failure>(Some((object, segment.map_err(Failure::general)?)))
     };
     let mut next = select(&mut plan).await?;
-    // Without a log nothing is granted.
+    // The minimum lease TTL is recorded in the log segments. Without a segment no lease grant is
+    // replayed, so the default is fine.
     let mut lease = lease::Config::default();
     if let Some((_, segment)) = &next {
         lease.ttl_min = segment.lease_ttl_min.max(1);
@@ -108,12 +111,13 @@ pub(super) async fn rebuild(
     })
 }
 
-/// Whether this is the state that was asked for by its revision: the first one that has it.
+/// Returns whether `target` is a revision that the replay has reached. The replay stops at the
+/// first entry that reaches it.
 fn has_reached(replay: &Replay, target: RestorePoint) -> bool {
     matches!(target, RestorePoint::Revision(revision) if replay.revision().0 >= revision)
 }
 
-/// Reads an image, checks it, and keeps it on a disk.
+/// Verifies a snapshot and maps it into memory. A remote snapshot is first downloaded to `scratch`.
 async fn load_snapshot(
     storage: &BackupTarget,
     object: &Object,
@@ -136,7 +140,7 @@ async fn load_snapshot(
     Ok(Content::new(database, move || mapped.release()))
 }
 
-/// A file that is gone with its last user, however that ends.
+/// Creates a file and unlinks it immediately, so its space is freed even if the process is killed.
 fn create_unlinked_file(directory: &Path) -> std::io::Result<File> {
     let path = directory.join("image.db");
     let mut options = OpenOptions::new();
@@ -146,7 +150,7 @@ fn create_unlinked_file(directory: &Path) -> std::io::Result<File> {
     Ok(file)
 }
 
-/// Reads all of an image, and compares it to its digest. `copy` is where it is written, too.
+/// Streams a snapshot and verifies its SHA-256 digest. Also writes it to `copy`, if given.
 pub(super) async fn verify_snapshot(
     storage: &BackupTarget,
     object: &Object,
@@ -180,7 +184,7 @@ fn copy_error(error: &std::io::Error) -> Failure {
     ))
 }
 
-/// Why an image did not arrive.
+/// An error in reading a snapshot from the backup target or in writing its local copy.
 enum FetchError {
     Storage(BackupTargetError),
     Copy(std::io::Error),

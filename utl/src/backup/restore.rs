@@ -1,4 +1,5 @@
-//! `backup restore`: any state that is backed up becomes the first data directory of a member of a new cluster.
+//! `backup restore`: restores a revision or point in time as the data directory of a member of a
+//! new cluster.
 
 use std::path::Path;
 use std::time::Instant;
@@ -44,7 +45,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let restored = block_on(async {
         let source = BackupSource::open(arguments).await?;
         let plan = plan(source.cluster(arguments)?, target, arguments)?;
-        // Made only now: who has named no backup leaves nothing behind.
+        // Create the directory only after the backup was found, so a wrong address leaves nothing
+        // behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;
         let rebuilt = rebuild(&source.storage, plan, target, data).await?;
         print_warnings(&rebuilt.warnings);
@@ -73,7 +75,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the state is, and what it was made of.
+/// Describes the restored revision and time, and the snapshot and log entries that were used.
 pub(super) fn describe_state(rebuilt: &RebuiltState) -> String {
     let RebuiltState {
         replay,
@@ -89,7 +91,7 @@ pub(super) fn describe_state(rebuilt: &RebuiltState) -> String {
     )
 }
 
-/// Writes the data directory.
+/// Writes the rebuilt state to the data directory `data`, reporting progress on stderr.
 pub(super) fn write_data_dir(
     rebuilt: RebuiltState,
     data: &Path,

@@ -1,4 +1,5 @@
-//! `backup verify`: a restore into a scratch place, whose result is read again as a member would read it.
+//! `backup verify`: restores a backup to a temporary directory, then reloads the result as a member
+//! would and compares its KV hash.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -92,7 +93,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     })
 }
 
-/// Reports damage that the restore itself did not depend on.
+/// Reports problems that did not affect this restore: damaged head objects, gaps in a timeline, and
+/// a newest timeline without a snapshot.
 fn check_inventory(
     cluster: &Inventory,
     chosen: &str,
@@ -136,7 +138,7 @@ fn check_inventory(
     }
 }
 
-/// Reads everything there is of a cluster.
+/// Reads every snapshot and log segment of a cluster and verifies its checksum.
 async fn verify_all_objects(source: &BackupSource, cluster: &Inventory) -> Result<(), Failure> {
     let (mut snapshots, mut segments) = (0, 0);
     for Summary { timeline, .. } in cluster.timelines() {
@@ -146,7 +148,7 @@ async fn verify_all_objects(source: &BackupSource, cluster: &Inventory) -> Resul
         }
         for segment in &timeline.segments {
             let ObjectKind::Segment { first, last } = segment.kind else {
-                unreachable!("images are listed separately");
+                unreachable!("snapshots are listed separately from segments");
             };
             let content = source.storage.read(&segment.path).await;
             let content = content.map_err(Failure::general)?;
@@ -166,7 +168,7 @@ fn member_names(members: &[MemberRecord]) -> String {
     member_names.join(", ")
 }
 
-/// A cluster that nobody will start.
+/// Returns a restore plan for a single-member cluster that is never started.
 fn placeholder_cluster() -> RestorePlan {
     let peer_urls = vec!["http://localhost:2380".to_owned()];
     let id = member_id(&peer_urls, "verify", None);
@@ -189,7 +191,7 @@ fn placeholder_cluster() -> RestorePlan {
     }
 }
 
-/// A directory that is gone when this is dropped.
+/// A temporary directory that is removed on drop.
 struct ScratchDir(PathBuf);
 
 impl ScratchDir {
@@ -211,7 +213,7 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // Whoever looks for room there finds it by its name.
+        // Ignore errors: a leftover directory is easy to identify by its name.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -1,14 +1,13 @@
-//! `recover`: a cluster whose quorum is lost for good goes on from what one member's disk holds. etcdutl has no such
-//! command.
+//! `recover`: after permanent quorum loss, creates a new single-member cluster from one member's
+//! data directory. etcdutl has no such command.
 //!
-//! ```text
-//!   the disk of this member ─┐
-//!   the members that answer ─┴─► who has what ─► may it be done? ─► what would be lost ─► yes?
-//!      ─► the old data aside ─► a new cluster, with other ids, of this member alone
-//! ```
+//! The command reads this member's disk, probes the other members, checks that recovery is safe,
+//! shows the possible data loss, and asks for confirmation. It then preserves the old data and
+//! writes a cluster with new cluster and member IDs.
 //!
-//! The old log goes first and the new one comes last: a directory in between has an image and no log, and no member starts
-//! on it. A second run puts back what was aside.
+//! The old WAL is removed first and the new WAL is written last. An interrupted recovery therefore
+//! leaves a checkpoint without a WAL, on which no member starts. The next run rolls back to the old
+//! data.
 
 mod old_data;
 mod probe;
@@ -143,7 +142,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let plan = RestorePlan {
         members: vec![member],
         own: metadata,
-        // It begins with a few records; a member that starts on it makes the file as long as it wants it.
+        // The new WAL holds only a few records. The member extends the segment when it starts.
         log: wal::Options {
             segment_bytes: 64 << 10,
             ..wal_options
@@ -169,13 +168,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gathers the evidence about the other members, with the operator's `--assume-down` applied.
+/// Probes the other members, and treats unreachable members in `--assume-down` as down.
 fn probe(
     prober: &Prober,
     survivor: &Survivor,
     arguments: &Arguments,
 ) -> Result<Vec<ProbeResult>, Failure> {
-    // The lock on the directory proves nothing if the directory is a copy.
+    // The directory may be a copy, so holding its lock does not prove that this member is stopped.
     if let Some(url) = prober.first_open(&survivor.own().peer_urls) {
         return Err(Failure::general(format!(
             "a process is running at {url}, the peer URL of this member: stop it first; nothing \
@@ -192,7 +191,7 @@ fn probe(
                 "--assume-down: {given:?} is not the name or ID of exactly one other member"
             )));
         };
-        // An assumption never overrides a response.
+        // `--assume-down` never overrides a member that responded.
         if other.evidence == Evidence::Unreachable {
             other.evidence = Evidence::Down;
             other.detail = format!("assumed ({})", other.detail);
@@ -210,7 +209,7 @@ fn check_safety(survivor: &Survivor, others: &[ProbeResult]) -> Result<(), Failu
         .map_err(|refusal| Failure::general(report::refusal(&refusal, others)))
 }
 
-/// A name of its own for the cluster, so that all ids are new.
+/// Generates new member and cluster IDs from a unique, time-based cluster token.
 fn new_identity(old: &MemberRecord) -> (MemberRecord, Metadata) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let token = format!("recovered-{}", now.unwrap_or_default().as_nanos());

@@ -1,4 +1,5 @@
-//! The old data of a member that becomes a new cluster: kept, and put back if the recovery did not end.
+//! Preserves a member's old data during `recover`, using hard links, and rolls it back if the
+//! recovery was interrupted.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,15 +10,16 @@ use quorate_core::checkpoint::{DATABASE, DIRECTORY, snap};
 use crate::failure::Failure;
 use crate::files::segments;
 
-/// What the directory is called that holds the old data.
+/// The name prefix of the archive, a subdirectory of the data directory that holds the old data.
 const DIRECTORY_PREFIX: &str = "before-recovery";
 
-/// A file in that directory that exists until the recovery has finished, and names the WAL
-/// directory. Without it, a later run with the wrong `--wal-dir` would see no WAL, and put the old
-/// database back over the new one.
+/// A marker file in the archive that exists until the recovery finishes, and contains the WAL
+/// directory's path. Without it, a later run with the wrong `--wal-dir` would find no WAL and
+/// overwrite the new database with the old one.
 const UNFINISHED_MARKER: &str = "unfinished";
 
-/// Where old data go.
+/// The paths of a member's data directory, its WAL, and the archive that receives their old
+/// contents.
 #[derive(Debug)]
 pub(super) struct OldData {
     data: PathBuf,
@@ -29,7 +31,7 @@ impl OldData {
     pub(super) fn new(data: PathBuf, wal_dir: &str) -> Self {
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
         Self {
-            wal: data.join(wal_dir), // An absolute path stays as it is.
+            wal: data.join(wal_dir), // `join` keeps an absolute `--wal-dir` as it is.
             archive: data.join(format!("{DIRECTORY_PREFIX}-{now}")),
             data,
         }
@@ -39,7 +41,7 @@ impl OldData {
         &self.archive
     }
 
-    /// When the log was last written to, for people.
+    /// Formats the WAL's last modification time for the operator.
     pub(super) fn wal_written_at(&self) -> String {
         let files = segments(&self.wal).unwrap_or_default();
         let times = files.iter().filter_map(|file| {
@@ -53,13 +55,14 @@ impl OldData {
         )
     }
 
-    /// How long the old image is.
+    /// Returns the size of the archived checkpoint, or 0 if it is missing.
     pub(super) fn checkpoint_bytes(&self) -> u64 {
         let checkpoint = self.archive.join(DATABASE);
         std::fs::metadata(checkpoint).map_or(0, |checkpoint| checkpoint.len())
     }
 
-    /// Keeps the old data, and leaves an image without a log.
+    /// Moves the old data to the archive. The data directory keeps only its checkpoint, without a
+    /// WAL.
     pub(super) fn preserve(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| {
             Failure::general(format!(
@@ -70,7 +73,7 @@ impl OldData {
         self.move_to_archive().map_err(failed)
     }
 
-    /// Links every file into its new directory before it removes any.
+    /// Hard-links every file into the archive before removing any, so a crash loses nothing.
     fn move_to_archive(&self) -> io::Result<()> {
         let snap = self.data.join(DIRECTORY);
         let (mut snap_files, segments) = (database_files(&snap)?, segments(&self.wal)?);
@@ -106,14 +109,14 @@ impl OldData {
         recorded.is_ok_and(|recorded| recorded == self.wal.as_os_str().as_encoded_bytes())
     }
 
-    /// Records that the new data is complete, so that the old data is never put back.
+    /// Removes the marker file, so that later runs never roll back this recovery.
     pub(super) fn finish(&self) -> Result<(), Failure> {
         let marker = self.archive.join(UNFINISHED_MARKER);
         let removed = std::fs::remove_file(&marker).and_then(|()| sync(&self.archive));
         removed.map_err(|error| Failure::general(format!("remove {}: {error}", marker.display())))
     }
 
-    /// Puts back what a recovery that did not end has left aside. Says whether there was one.
+    /// Restores the old data if the latest recovery was interrupted. Returns whether it did so.
     pub(super) fn roll_back(&self) -> Result<bool, Failure> {
         let entries = std::fs::read_dir(&self.data).map_err(Failure::general)?;
         let names = entries.flatten().map(|entry| entry.file_name());
@@ -152,7 +155,7 @@ impl OldData {
                 link_back(&file, &snap)?;
             }
         } else if !present.iter().any(|file| is_same_file(file, newest)) {
-            return Ok(false); // The new WAL is in place, so that recovery finished.
+            return Ok(false); // A new WAL exists, so the recovery finished.
         }
         for segment in kept.iter().rev() {
             link_back(segment, &self.wal)?;
@@ -172,15 +175,15 @@ impl OldData {
         sync(&self.data)
     }
 
-    /// Where the old segments go: with the old data or, since a hard link cannot cross mounts,
-    /// into a subdirectory of the WAL directory.
+    /// Returns the two possible locations of the old WAL segments: inside the archive or, because a
+    /// hard link cannot cross mounts, in a subdirectory of the WAL directory.
     fn archived_wal_dirs(&self) -> [PathBuf; 2] {
         let name = self.archive.file_name().unwrap_or_default();
         [self.archive.join("member/wal"), self.wal.join(name)]
     }
 }
 
-/// The database and snapshot files in `directory`. Other files belong to the operator.
+/// Returns the `db` and `.snap` files in `directory`. Any other file belongs to the operator.
 fn database_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = directory.read_dir()?.map(|entry| Ok(entry?.path()));
     let mut files = paths.collect::<io::Result<Vec<PathBuf>>>()?;

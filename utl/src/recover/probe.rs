@@ -1,7 +1,7 @@
-//! Probes the addresses of the old cluster's members.
+//! Probes the old cluster's members to find out which are still running.
 //!
-//! A plain connection comes first, because it needs no credentials: whatever accepts it is running,
-//! even if TLS, authentication or a stall then hides its status.
+//! Each probe starts with a plain socket connection, which needs no credentials. A member that
+//! accepts it is running, even if TLS, authentication or a stall prevents reading its status.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 use crate::failure::Failure;
 use crate::files;
 
-/// For one connection or request. A running member responds much sooner.
+/// The timeout for one connection attempt or request. A running member responds much sooner.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of probing one member.
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct ProbeResult {
     pub(super) record: MemberRecord,
     pub(super) evidence: Evidence,
-    /// The address and error behind the evidence, for the operator.
+    /// The address and error that support `evidence`, shown to the operator.
     pub(super) detail: String,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct ProbeResult {
 #[derive(Debug)]
 enum PortState {
     Open,
-    /// The host responded that nothing listens there.
+    /// The host is reachable, but no process listens at the address.
     Closed,
     Unreachable(String),
 }
@@ -83,7 +83,7 @@ impl Prober {
         self.runtime.block_on(join_all(probes))
     }
 
-    /// The first of `urls` that accepts connections.
+    /// Returns the first of `urls` that accepts connections.
     pub(super) fn first_open<'a>(&self, urls: &'a [String]) -> Option<&'a str> {
         let ports = self.runtime.block_on(connect_all(urls));
         let open = ports
@@ -139,7 +139,8 @@ impl Prober {
         };
         let leader = (status.leader != 0).then_some(MemberId(status.leader));
         let committed = Index(status.raft_index);
-        // etcd does not report its last entry; its commit index is a lower bound.
+        // Only Quorate exports its last log entry as a metric. For etcd, use the commit index as a
+        // lower bound.
         let metrics = client.metrics().await.unwrap_or_default();
         let last = last_entry(&metrics).unwrap_or((Term(status.raft_term), committed));
         let revision = Revision(header.revision);

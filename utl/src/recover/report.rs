@@ -22,7 +22,7 @@ const COLUMNS: [&str; 8] = [
     "REVISION",
 ];
 
-/// One row per member, with the state of its log where that is known.
+/// Renders a table with one row per member, including its Raft log position where that is known.
 pub(super) fn table(survivor: &Survivor, others: &[ProbeResult]) -> String {
     let own = survivor.summary();
     let log_state = ((own.last_term, own.last), own.committed, own.revision);
@@ -76,7 +76,7 @@ fn name(record: &MemberRecord) -> String {
     }
 }
 
-/// Why nothing was done, and what the operator can do.
+/// Explains why the recovery was rejected and what the operator should do next.
 pub(super) fn refusal(refusal: &Refusal, others: &[ProbeResult]) -> String {
     let member = |id: &MemberId| match others.iter().find(|other| other.record.id == *id) {
         Some(other) => format!("{:x} ({})", id.0, name(&other.record)),
@@ -128,7 +128,7 @@ pub(super) fn refusal(refusal: &Refusal, others: &[ProbeResult]) -> String {
     format!("{reason}; nothing was changed")
 }
 
-/// Which acknowledged writes the recovery may lose.
+/// Describes the acknowledged writes that the recovery may lose.
 pub(super) fn loss(disk_summary: &DiskSummary, others: &[ProbeResult]) -> String {
     let down = others.iter().map(|other| &other.evidence);
     match down.filter(|evidence| **evidence == Evidence::Down).count() {

@@ -1,4 +1,5 @@
-//! A backup of a member, through `quorateutl`, to members of a new cluster; and backups that are no good.
+//! Tests `snapshot restore`, `snapshot status`, `hashkv`, `defrag` and `migrate` on valid and
+//! corrupt files.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +12,14 @@ use crate::cluster::add;
 use crate::quorateutl;
 use crate::support::Member;
 
-/// What it prints when all is well.
+/// Runs `quorateutl`, asserts that it succeeds, and returns its stdout.
 pub(crate) fn run_ok(directory: &Path, arguments: &[&str]) -> String {
     let output = quorateutl(directory, arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).unwrap()
 }
 
-/// Its last words, when it fails with this exit code.
+/// Runs `quorateutl`, asserts that it exits with `code`, and returns its error message.
 pub(crate) fn run_failing(directory: &Path, arguments: &[&str], code: i32) -> String {
     let output = quorateutl(directory, arguments);
     assert_eq!(
@@ -26,12 +27,13 @@ pub(crate) fn run_failing(directory: &Path, arguments: &[&str], code: i32) -> St
         Some(code),
         "{arguments:?}: {output:?}"
     );
-    let stderr = String::from_utf8(output.stderr).expect("text");
-    let at = stderr.find("Error: ").expect("an error");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    let at = stderr.find("Error: ").unwrap();
     stderr[at..].trim_end().to_owned()
 }
 
-/// A stopped member's backup in a file `backup.db`, and the hash that it had.
+/// Saves a snapshot of a temporary member as `backup.db`. Returns the file's directory and the
+/// member's KV hash.
 pub(crate) async fn save_snapshot() -> (TempDir, pb::HashKvResponse) {
     let mut member = Member::alone();
     let mut kv = member.kv().await;
@@ -41,40 +43,41 @@ pub(crate) async fn save_snapshot() -> (TempDir, pb::HashKvResponse) {
             value: format!("value{number}").into(),
             ..pb::PutRequest::default()
         };
-        kv.put(put).await.expect("it serves");
+        kv.put(put).await.unwrap();
     }
     let delete = pb::DeleteRangeRequest {
         key: "key7".into(),
         ..pb::DeleteRangeRequest::default()
     };
-    kv.delete_range(delete).await.expect("it serves");
+    kv.delete_range(delete).await.unwrap();
     let mut lease = member.lease().await;
     let grant = pb::LeaseGrantRequest { ttl: 5000, id: 77 };
-    lease.lease_grant(grant).await.expect("it serves");
+    lease.lease_grant(grant).await.unwrap();
 
     let mut maintenance = member.maintenance().await;
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    let mut stream = stream.expect("it serves").into_inner();
+    let mut stream = stream.unwrap().into_inner();
     let mut content = Vec::new();
-    while let Some(message) = stream.message().await.expect("it serves") {
+    while let Some(message) = stream.message().await.unwrap() {
         content.extend_from_slice(&message.blob);
     }
     let hash = maintenance.hash_kv(pb::HashKvRequest { revision: 0 }).await;
-    let hash = hash.expect("it serves").into_inner();
+    let hash = hash.unwrap().into_inner();
     assert!(member.terminate().success());
-    let directory = TempDir::new().expect("a directory");
-    std::fs::write(directory.path().join("backup.db"), content).expect("room");
+    let directory = TempDir::new().unwrap();
+    std::fs::write(directory.path().join("backup.db"), content).unwrap();
     (directory, hash)
 }
 
 fn list_directory(directory: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).expect("it is there");
-    let mut list_directory: Vec<_> = entries.map(|entry| entry.expect("listed").path()).collect();
+    let entries = std::fs::read_dir(directory).unwrap();
+    let mut list_directory: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     list_directory.sort();
     list_directory
 }
 
-/// Restores the directory of each of these members, which have not been started.
+/// Restores `backup.db` into the data directory of each member. The members must not have been
+/// started.
 fn restore(directory: &Path, members: &[Member], extra_flags: &[&str]) {
     let cluster: Vec<_> = members
         .iter()
@@ -84,7 +87,7 @@ fn restore(directory: &Path, members: &[Member], extra_flags: &[&str]) {
         let data = member.data_dir();
         let mut arguments = vec!["snapshot", "restore", "backup.db", "--data-dir"];
         let cluster = cluster.join(",");
-        arguments.extend([data.to_str().expect("UTF-8"), "--name", &member.name]);
+        arguments.extend([data.to_str().unwrap(), "--name", &member.name]);
         arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
         arguments.extend(["--initial-cluster", &cluster]);
         arguments.extend(extra_flags);
@@ -96,7 +99,7 @@ fn restore(directory: &Path, members: &[Member], extra_flags: &[&str]) {
 async fn snapshot_restores_to_a_three_member_cluster() {
     let (directory, hash) = save_snapshot().await;
     let directory = directory.path();
-    let before = std::fs::read(directory.join("backup.db")).expect("it is there");
+    let before = std::fs::read(directory.join("backup.db")).unwrap();
     let status = run_ok(
         directory,
         &["snapshot", "status", "backup.db", "-w", "json"],
@@ -110,8 +113,8 @@ async fn snapshot_restores_to_a_three_member_cluster() {
         format!("{}, 62, -1\n", hash.hash)
     );
     assert!(
-        std::fs::read(directory.join("backup.db")).expect("still there") == before,
-        "looking at a backup does not change it"
+        std::fs::read(directory.join("backup.db")).unwrap() == before,
+        "inspecting a snapshot must not modify it"
     );
 
     let mut members = Member::cluster(3);
@@ -125,10 +128,10 @@ async fn snapshot_restores_to_a_three_member_cluster() {
         let found = maintenance
             .hash_kv(pb::HashKvRequest { revision: 62 })
             .await;
-        assert_eq!(found.expect("it serves").into_inner().hash, hash.hash);
+        assert_eq!(found.unwrap().into_inner().hash, hash.hash);
         let mut lease = member.lease().await;
         let leases = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
-        let leases = leases.expect("it serves").into_inner().leases;
+        let leases = leases.unwrap().into_inner().leases;
         assert_eq!(
             leases.iter().map(|lease| lease.id).collect::<Vec<_>>(),
             [77]
@@ -138,15 +141,15 @@ async fn snapshot_restores_to_a_three_member_cluster() {
     let list = membership
         .member_list(pb::MemberListRequest::default())
         .await;
-    let list = list.expect("it serves").into_inner().members;
+    let list = list.unwrap().into_inner().members;
     assert_eq!(list.len(), 3);
     let put = pb::PutRequest {
         key: "after".into(),
         ..pb::PutRequest::default()
     };
     let mut kv = members[1].kv().await;
-    let response = kv.put(put).await.expect("it serves").into_inner();
-    assert_eq!(response.header.expect("a header").revision, 63);
+    let response = kv.put(put).await.unwrap().into_inner();
+    assert_eq!(response.header.unwrap().revision, 63);
 }
 
 #[tokio::test]
@@ -162,7 +165,7 @@ async fn member_joining_a_restored_cluster_receives_the_restored_data() {
     let found = maintenance
         .hash_kv(pb::HashKvRequest { revision: 62 })
         .await;
-    assert_eq!(found.expect("it has all").into_inner().hash, hash.hash);
+    assert_eq!(found.unwrap().into_inner().hash, hash.hash);
 }
 
 #[tokio::test]
@@ -183,20 +186,16 @@ async fn bumped_revisions_are_marked_compacted() {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
-        sender.send(request).await.expect("there is room");
+        sender.send(request).await.unwrap();
         let stream = member
             .watch()
             .await
             .watch(ReceiverStream::new(receiver))
             .await;
-        let mut stream = stream.expect("it serves").into_inner();
-        let created = stream.message().await.expect("it serves").expect("created");
+        let mut stream = stream.unwrap().into_inner();
+        let created = stream.message().await.unwrap().unwrap();
         assert!(created.created, "{round}");
-        let canceled = stream
-            .message()
-            .await
-            .expect("it serves")
-            .expect("canceled");
+        let canceled = stream.message().await.unwrap().unwrap();
         assert!(canceled.canceled, "{round}: {canceled:?}");
         assert_eq!(canceled.compact_revision, 1062, "{round}");
         let range = pb::RangeRequest {
@@ -204,9 +203,9 @@ async fn bumped_revisions_are_marked_compacted() {
             ..pb::RangeRequest::default()
         };
         let mut kv = member.kv().await;
-        let found = kv.range(range).await.expect("it serves").into_inner();
+        let found = kv.range(range).await.unwrap().into_inner();
         assert_eq!(&found.kvs[0].value[..], b"value41", "{round}");
-        assert_eq!(found.header.expect("a header").revision, 1062, "{round}");
+        assert_eq!(found.header.unwrap().revision, 1062, "{round}");
         if round == "restored" {
             assert!(member.terminate().success());
             member.start();
@@ -218,10 +217,10 @@ async fn bumped_revisions_are_marked_compacted() {
 async fn invalid_restore_fails_and_creates_no_files() {
     let (directory, _) = save_snapshot().await;
     let directory = directory.path();
-    let good = std::fs::read(directory.join("backup.db")).expect("it is there");
+    let good = std::fs::read(directory.join("backup.db")).unwrap();
     let end = good.len() - 32;
     let write = |name: &str, content: &[u8]| {
-        std::fs::write(directory.join(name), content).expect("room");
+        std::fs::write(directory.join(name), content).unwrap();
     };
     let mut broken = good.clone();
     broken[9000] ^= 1;
@@ -230,7 +229,7 @@ async fn invalid_restore_fails_and_creates_no_files() {
     write("no-digest.db", &good[..end]);
     write("short.db", b"short");
     let mut bad_page = good.clone();
-    let root = u64::from_le_bytes(good[32..40].try_into().expect("eight bytes")) as usize;
+    let root = u64::from_le_bytes(good[32..40].try_into().unwrap()) as usize;
     bad_page[root * 4096..][..4096].fill(0);
     write("bad-page.db", &bad_page);
     let before = list_directory(directory);
@@ -306,7 +305,7 @@ async fn invalid_restore_fails_and_creates_no_files() {
     assert_eq!(
         list_directory(directory),
         before,
-        "nothing was made or removed"
+        "a failed restore must not create or remove files"
     );
 }
 
@@ -318,11 +317,11 @@ async fn defrag_and_migrate_preserve_the_data() {
         value: "value".into(),
         ..pb::PutRequest::default()
     };
-    member.kv().await.put(put).await.expect("it serves");
+    member.kv().await.put(put).await.unwrap();
     let data = member.data_dir();
-    let data = data.to_str().expect("UTF-8");
+    let data = data.to_str().unwrap();
     let here = Path::new(".");
-    // A clean stop leaves an image.
+    // A clean shutdown writes a checkpoint.
     assert!(member.terminate().success());
     member.start();
     let stderr = run_failing(
@@ -330,7 +329,10 @@ async fn defrag_and_migrate_preserve_the_data() {
         &["--timeout", "100ms", "defrag", "--data-dir", data],
         1,
     );
-    assert!(stderr.contains("timeout"), "a member works on it: {stderr}");
+    assert!(
+        stderr.contains("timeout"),
+        "a running member holds the lock: {stderr}"
+    );
     assert!(member.terminate().success());
 
     let status = |path: &str| run_ok(here, &["snapshot", "status", path]);
@@ -342,7 +344,10 @@ async fn defrag_and_migrate_preserve_the_data() {
         here,
         &["migrate", "--data-dir", data, "--target-version", "3.5"],
     );
-    assert!(status(&checkpoint).ends_with(", \n"), "3.5 says no version");
+    assert!(
+        status(&checkpoint).ends_with(", \n"),
+        "3.5 stores no storage version"
+    );
     run_ok(
         here,
         &["migrate", "--data-dir", data, "--target-version", "3.7"],
@@ -362,6 +367,6 @@ async fn defrag_and_migrate_preserve_the_data() {
         key: "key".into(),
         ..pb::RangeRequest::default()
     };
-    let found = member.kv().await.range(range).await.expect("it serves");
+    let found = member.kv().await.range(range).await.unwrap();
     assert_eq!(&found.into_inner().kvs[0].value[..], b"value");
 }

@@ -1,4 +1,4 @@
-//! Restoring `member/snap/db` of a killed member, a checkpoint that lacks the latest writes.
+//! Tests restoring a killed member's `member/snap/db`, a checkpoint that lacks the latest writes.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::quorateutl;
 use crate::recover::{count, put};
 use crate::support::Member;
 
-/// A killed member with revision 2 in its checkpoint and revision 3 only in its WAL.
+/// Returns a killed member with revision 2 in its checkpoint and revision 3 only in its WAL.
 async fn killed_member() -> Member {
     let mut member = Member::alone();
     put(&member, "k-old").await;
@@ -21,7 +21,7 @@ async fn killed_member() -> Member {
     member
 }
 
-/// Restores `file` as the data of `members[number]`, and returns the log.
+/// Restores `file` into the data directory of `members[number]`, and returns the command's stderr.
 fn restore(file: &Path, members: &[Member], number: usize, extra_flags: &[&str]) -> String {
     let cluster = members
         .iter()
@@ -38,7 +38,8 @@ fn restore(file: &Path, members: &[Member], number: usize, extra_flags: &[&str])
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Restores `file` as a cluster of one. Returns the log and the number of restored keys.
+/// Restores `file` as a single-member cluster. Returns the command's stderr and the number of
+/// restored keys.
 async fn restore_alone(file: &Path, extra_flags: &[&str]) -> (String, i64) {
     let mut members = Member::cluster(1);
     let log = restore(file, &members, 0, extra_flags);
@@ -146,7 +147,7 @@ async fn copies_of_different_age_do_not_form_one_cluster() {
     let older = copy_without_wal(&source, &directory);
     let mut members = Member::cluster(3);
     restore(&older, &members, 2, &[]);
-    // Each restart adds log entries, but leaves the data as it is.
+    // Each restart adds Raft log entries without changing the keys.
     for number in 0..2 {
         source.start();
         assert!(source.terminate().success());
@@ -169,7 +170,8 @@ async fn the_wal_is_found_if_snap_is_a_link_and_reported_if_it_is_stale() {
 
     let stale = std::fs::read(first_segment(&member)).unwrap();
     member.start();
-    // Without a write, the member may stop before its checkpoint passes the end of the stale WAL.
+    // Write a key, so that the next checkpoint is certain to be newer than the end of the stale
+    // WAL.
     put(&member, "k-newest").await;
     assert!(member.terminate().success());
     std::fs::write(first_segment(&member), stale).unwrap();

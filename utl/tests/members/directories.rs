@@ -1,4 +1,4 @@
-//! Restoring into directories as operators provide them: fresh volumes, links, odd spellings.
+//! Tests restoring into empty volumes, through symbolic links, and with non-canonical paths.
 
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
@@ -28,7 +28,7 @@ fn restore<'a>(file: &'a str, data: &'a str, wal: &'a str) -> [&'a str; 7] {
 #[tokio::test]
 async fn restore_reuses_empty_volumes_for_any_path_spelling() {
     let (directory, _) = save_snapshot().await;
-    // The WAL's real directory, and the values of --data-dir and --wal-dir.
+    // Each case lists the actual WAL directory, then the values of `--data-dir` and `--wal-dir`.
     for (number, (real, data_flag, wal_flag)) in [
         ("wal", "data", "wal"),
         ("wal", "./data/", "wal/"),

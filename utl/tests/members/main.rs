@@ -1,5 +1,6 @@
-//! `quorateutl` on what real members leave behind, and members on what it makes. They run the `quorate` that lies in the
-//! same folder, which a test of the whole workspace builds.
+//! Integration tests that run `quorateutl` on the files of real members, and start members on its
+//! output. They need the `quorate` binary in the same target directory, which
+//! `cargo test --workspace` builds.
 
 mod automatic;
 mod backup;
@@ -16,7 +17,10 @@ mod process;
 mod recover;
 mod skip_entry;
 #[path = "../../../server/tests/members/support.rs"]
-#[expect(dead_code, reason = "the server's tests want more of it")]
+#[expect(
+    dead_code,
+    reason = "shared with the server's tests, which use more of it"
+)]
 mod support;
 
 use std::path::Path;
@@ -28,5 +32,5 @@ fn quorateutl(directory: &Path, arguments: &[&str]) -> Output {
         .current_dir(directory)
         .args(arguments)
         .output()
-        .expect("the binary was built for this test")
+        .unwrap()
 }

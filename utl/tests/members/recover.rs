@@ -1,4 +1,5 @@
-//! A cluster that has lost two of three members for good, and goes on from what the third one's disk holds.
+//! Tests `recover`, which creates a new cluster from one surviving member after permanent quorum
+//! loss.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -20,14 +21,14 @@ fn recover(data: &Path, confirmation: &str) -> (bool, String) {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the binary was built for this test");
-    let mut stdin = child.stdin.take().expect("it is piped");
-    // It may have ended without a question.
+        .unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    // The command may exit before it prompts, which closes the pipe.
     let _ = writeln!(stdin, "{confirmation}");
     drop(stdin);
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().unwrap();
     let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8(text).expect("it is text");
+    let text = String::from_utf8(text).unwrap();
     (output.status.success(), text)
 }
 
@@ -37,8 +38,8 @@ pub(crate) async fn put(member: &Member, key: &str) -> i64 {
         value: "v".into(),
         ..pb::PutRequest::default()
     };
-    let response = member.kv().await.put(request).await.expect("it serves");
-    response.into_inner().header.expect("it has one").revision
+    let response = member.kv().await.put(request).await.unwrap();
+    response.into_inner().header.unwrap().revision
 }
 
 pub(crate) async fn count(member: &Member) -> i64 {
@@ -48,7 +49,7 @@ pub(crate) async fn count(member: &Member) -> i64 {
         count_only: true,
         ..pb::RangeRequest::default()
     };
-    let response = member.kv().await.range(request).await.expect("it serves");
+    let response = member.kv().await.range(request).await.unwrap();
     response.into_inner().count
 }
 
@@ -61,7 +62,11 @@ async fn confirmed_recovery_creates_a_new_cluster() {
     for number in 0..50 {
         revision = put(&members[number % 3], &format!("k{number}")).await;
     }
-    assert_eq!(count(&members[0]).await, 50, "it has applied all");
+    assert_eq!(
+        count(&members[0]).await,
+        50,
+        "the survivor has applied every write"
+    );
     let data = members[0].data_dir();
     let (succeeded, text) = recover(&data, "yes");
     assert!(
@@ -89,20 +94,24 @@ async fn confirmed_recovery_creates_a_new_cluster() {
     assert!(succeeded && text.contains("Recovered in"), "{text}");
 
     members[0].start();
-    assert_eq!(count(&members[0]).await, 50, "nothing is lost");
+    assert_eq!(
+        count(&members[0]).await,
+        50,
+        "recovery preserves every write"
+    );
     let next = put(&members[0], "k50").await;
-    assert!(next > revision + 1_000_000, "no revision comes again");
-    // One of the lost comes back with its old data: a stranger to the new cluster.
+    assert!(next > revision + 1_000_000, "revisions are never reused");
+    // An old member that restarts with its old data must be rejected by the new cluster.
     members[1].launch();
     members[1].wait_for_log("cluster ID mismatch");
     let request = pb::MemberListRequest { linearizable: true };
     let mut membership = members[0].membership().await;
-    let list = membership.member_list(request).await.expect("it serves");
+    let list = membership.member_list(request).await.unwrap();
     assert_eq!(list.into_inner().members.len(), 1);
     assert_eq!(put(&members[0], "k51").await, next + 1);
 }
 
-/// A cluster of three whose first member is stopped.
+/// Returns a three-member cluster whose first member is stopped.
 async fn three_with_one_stopped() -> Vec<Member> {
     let mut members = Member::cluster(3);
     cluster::start(&mut members);
@@ -111,7 +120,7 @@ async fn three_with_one_stopped() -> Vec<Member> {
     members
 }
 
-/// Asserts that `recover` refuses for `reason`, and moves nothing aside.
+/// Asserts that `recover` fails with `reason` and does not archive the member's data.
 fn assert_refused(member: &Member, reason: &str) {
     let (succeeded, text) = recover(&member.data_dir(), "yes");
     assert!(!succeeded && text.contains(reason), "{text}");
@@ -149,7 +158,7 @@ async fn any_open_port_of_any_member_prevents_recovery() {
     let mut members = three_with_one_stopped().await;
     members[1].kill();
     members[2].kill();
-    // A listener that never responds stands for a paused process or a failed TLS handshake.
+    // A listener that never responds simulates a paused process or a failed TLS handshake.
     for (url, reason) in [
         (members[1].peer_url.clone(), "may be serving clients"),
         (members[2].client_address(), "may be serving clients"),
@@ -205,7 +214,8 @@ async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
 #[tokio::test]
 async fn unreachable_member_requires_assume_down() {
     let mut member = Member::alone();
-    // A relative socket path may exist in the member's working directory.
+    // A relative socket path counts as unreachable, because it might exist in that member's working
+    // directory.
     let add = pb::MemberAddRequest {
         peer_urls: vec!["unix://absent:1".to_owned()],
         is_learner: false,
@@ -238,7 +248,7 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
     run_failing(&data, &wrong_wal, 1);
     assert!(std::fs::read(data.join("member/snap/db")).unwrap() == new_database);
 
-    // Go back to the moment before the new WAL was in place.
+    // Recreate the state of a recovery that was interrupted before it wrote the new WAL.
     let mut entries = data.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let old_data = entries.find(|path| !path.ends_with("member")).unwrap();
     let wal = data.join("member/wal").canonicalize().unwrap();

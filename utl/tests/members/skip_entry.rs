@@ -1,4 +1,4 @@
-//! The way past an entry of the log that cannot be applied.
+//! Tests `skip-entry` on a cluster whose Raft log contains an entry that it cannot apply.
 
 use bytes::Bytes;
 use quorate_proto::encode_entry;
@@ -13,20 +13,15 @@ use crate::support::Member;
 async fn skipping_an_unsupported_entry_preserves_all_other_writes() {
     let mut members = Member::cluster(3);
     start(&mut members);
-    members[0]
-        .kv()
-        .await
-        .put(put("before"))
-        .await
-        .expect("three members");
+    members[0].kv().await.put(put("before")).await.unwrap();
     for member in &members {
         assert!(
             has(member, "before", false).await,
-            "it is applied there, too"
+            "every member has applied the write"
         );
     }
     members.iter_mut().for_each(Member::kill);
-    // A field that a later etcd might have.
+    // An unknown protobuf field, such as a future etcd version might write.
     let unknown = Bytes::from_static(b"\xca\xbb\x04\x07unknown");
     let payloads = [unknown, encode_entry(of_put("after")).into()];
     let indexes: Vec<_> = members
@@ -34,7 +29,10 @@ async fn skipping_an_unsupported_entry_preserves_all_other_writes() {
         .map(|member| append(member, &payloads))
         .collect();
     let index = indexes[0];
-    assert_eq!(indexes, [index; 3], "an idle cluster's logs are equal");
+    assert_eq!(
+        indexes, [index; 3],
+        "all members of an idle cluster have the same last index"
+    );
 
     for member in &mut members {
         member.launch();
@@ -48,7 +46,7 @@ async fn skipping_an_unsupported_entry_preserves_all_other_writes() {
         let index = index.to_string();
         let arguments = ["skip-entry", "--data-dir", ".", "--index", &index];
         let output = quorateutl(&directory, &arguments);
-        let expected = String::from_utf8(output.stderr).expect("text");
+        let expected = String::from_utf8(output.stderr).unwrap();
         (output.status.success(), expected)
     };
     for member in &members {
@@ -78,7 +76,7 @@ async fn skipping_an_unsupported_entry_preserves_all_other_writes() {
         assert!(has(member, "after", false).await);
         let request = pb::HashKvRequest { revision: 3 };
         let hash = member.maintenance().await.hash_kv(request).await;
-        hashes.push(hash.expect("two puts").into_inner().hash);
+        hashes.push(hash.unwrap().into_inner().hash);
     }
     assert_eq!(hashes, [hashes[0]; 4]);
 }

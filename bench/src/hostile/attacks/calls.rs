@@ -1,4 +1,4 @@
-//! Attacks by calls that are well-formed HTTP/2 and mean harm.
+//! Attacks that use well-formed HTTP/2 to send abusive gRPC calls.
 
 use std::io;
 
@@ -16,7 +16,8 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 
-/// SETTINGS_INITIAL_WINDOW_SIZE: how much of an answer the client would take.
+/// The identifier of `SETTINGS_INITIAL_WINDOW_SIZE`, which limits the response data that the server
+/// may send per stream.
 const INITIAL_WINDOW: u16 = 4;
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 
@@ -68,14 +69,14 @@ pub(super) const ATTACKS: &[Attack] = &[
     },
 ];
 
-/// Sends this and waits for what the server says to it.
+/// Sends the frames of one call and waits for the call to end.
 async fn once(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
     wire::send_preface(&mut stream, &[]).await?;
     stream.write_all(&bytes).await?;
     until_trailers(&mut stream).await
 }
 
-/// Reads frames until a call has ended, or the connection.
+/// Reads frames until a call ends or the connection closes.
 async fn until_trailers(stream: &mut TcpStream) -> io::Result<()> {
     loop {
         let mut header = [0; 9];
@@ -90,7 +91,8 @@ async fn until_trailers(stream: &mut TcpStream) -> io::Result<()> {
     }
 }
 
-/// A call whose message has these five bytes before it, and some more.
+/// Encodes a call whose gRPC prefix has this compression flag and length, followed by 100 bytes
+/// regardless of the length.
 fn prefixed(compressed: u8, length: u32) -> Vec<u8> {
     let mut data = vec![compressed];
     data.extend(length.to_be_bytes());
@@ -100,7 +102,7 @@ fn prefixed(compressed: u8, length: u32) -> Vec<u8> {
     bytes
 }
 
-/// A transaction in a transaction, and so on. The fields are `success` and `request_txn`.
+/// Encodes transactions nested `depth` deep. Field 2 is `success`, and field 4 is `request_txn`.
 fn nested(depth: usize) -> Vec<u8> {
     (0..depth).fold(Vec::new(), |inner, _| {
         wire::field(2, &wire::field(4, &inner))
@@ -141,7 +143,7 @@ fn everything() -> Vec<u8> {
     range.encode_to_vec()
 }
 
-/// One after the other, each read to its end.
+/// Reads all keys 20 times in sequence, consuming each response.
 async fn ranges(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[(INITIAL_WINDOW, WINDOW_MAX)]).await?;
     let more = WINDOW_MAX - 65_535;
@@ -156,7 +158,8 @@ async fn ranges(mut stream: TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Twenty at once, of which not one byte may be sent.
+/// Requests all keys 20 times at once with a zero flow control window, so the server cannot send
+/// any response data.
 async fn stuck_ranges(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
     for number in (1..).step_by(2).take(20) {
@@ -167,7 +170,7 @@ async fn stuck_ranges(mut stream: TcpStream) -> io::Result<()> {
     std::future::pending().await
 }
 
-/// Twenty thousand on one stream, from the first revision on.
+/// Creates 20,000 watches from revision 1 on one stream, and never reads their events.
 async fn watches(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
     let create = pb::WatchCreateRequest {

@@ -1,4 +1,4 @@
-//! Attacks by HTTP/1.
+//! Attacks over HTTP/1.1, such as Slowloris and unbounded headers.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::Attack;
 
-/// Between two bytes of a client that is slow on purpose.
+/// The delay between the writes of a deliberately slow client.
 const DRIP_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const ATTACKS: &[Attack] = &[
@@ -86,7 +86,7 @@ const LONG_BODY: &str = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Type: ap
 
 const CHUNKED: &str = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n";
 
-/// Reads until the server closes.
+/// Reads and discards data until the server closes the connection.
 pub(super) async fn read_until_closed(mut stream: TcpStream) -> io::Result<()> {
     let mut buffer = [0; 4096];
     while stream.read(&mut buffer).await? > 0 {}

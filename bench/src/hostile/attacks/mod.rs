@@ -1,7 +1,7 @@
-//! What hostile clients do, each for some seconds, on many connections at once.
+//! The catalog of attacks, and the loop that runs one on many concurrent connections.
 //!
-//! An attack is one function that is called for each new connection, again and again until the time is over. It ends
-//! with an error when the server closes the connection, which is what a server should do to most of them.
+//! An attack is a function that is called with each new connection until time runs out. It returns
+//! an error when the server closes the connection, which is the correct reaction to most attacks.
 
 mod calls;
 mod http1;
@@ -18,27 +18,27 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// Before the next connection after one that was refused or closed.
+/// The delay before reconnecting after a connection was refused or closed.
 const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
-/// What an attack does with one connection.
+/// A function that runs an attack on one connection.
 type AttackFn = fn(TcpStream) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
-/// One kind of attack.
+/// A named attack and its concurrency.
 #[derive(Clone, Copy)]
 pub(super) struct Attack {
     pub(super) name: &'static str,
-    /// Connections at a time.
+    /// The number of concurrent connections.
     connections: usize,
     per_connection: AttackFn,
 }
 
-/// What came of an attack.
+/// The connection counts of an attack.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionCounts {
-    /// Connections that were made.
+    /// The number of connections opened.
     pub(super) opened: u64,
-    /// Those that the server closed.
+    /// The number of connections that the server closed.
     pub(super) closed: u64,
 }
 
@@ -49,18 +49,18 @@ impl AddAssign for ConnectionCounts {
     }
 }
 
-/// All of them.
+/// Returns all attacks.
 pub(super) fn all() -> Vec<Attack> {
     [http1::ATTACKS, http2::ATTACKS, calls::ATTACKS, tls::ATTACKS].concat()
 }
 
 impl Attack {
-    /// Whether it is meant for the port where clients come by TLS.
+    /// Whether the attack targets the server's TLS port.
     pub(super) fn uses_tls(self) -> bool {
         tls::ATTACKS.iter().any(|attack| attack.name == self.name)
     }
 
-    /// Attacks a server for some time.
+    /// Runs the attack against `server` for `time`.
     pub(super) async fn run(self, server: SocketAddr, time: Duration) -> ConnectionCounts {
         let end = Instant::now() + time;
         let mut tasks = JoinSet::new();

@@ -1,4 +1,4 @@
-//! Attacks by handshakes of TLS, on the port that expects them.
+//! Attacks on the TLS handshake, sent to the server's TLS port.
 
 use std::io;
 use std::time::Duration;
@@ -29,7 +29,8 @@ pub(super) const ATTACKS: &[Attack] = &[
     },
 ];
 
-/// What a client says first. It may be said again and again: the server computes its answer, the attacker nothing.
+/// A recorded `ClientHello`. Replaying it costs the attacker no computation, but the server must
+/// compute a response each time.
 static CLIENT_HELLO: OnceCell<Vec<u8>> = OnceCell::const_new();
 
 async fn stall_handshake(mut stream: TcpStream) -> io::Result<()> {
@@ -39,7 +40,7 @@ async fn stall_handshake(mut stream: TcpStream) -> io::Result<()> {
     http1::read_until_closed(stream).await
 }
 
-/// Leaves as soon as the server has answered, and so has signed.
+/// Disconnects after the first response byte, by which time the server has computed its signature.
 async fn abort_handshake(mut stream: TcpStream) -> io::Result<()> {
     stream
         .write_all(CLIENT_HELLO.get_or_try_init(client_hello).await?)
@@ -49,7 +50,7 @@ async fn abort_handshake(mut stream: TcpStream) -> io::Result<()> {
 
 async fn client_hello() -> io::Result<Vec<u8>> {
     let (client, mut server) = duplex(16 * 1024);
-    // The client leaves at once, without an answer.
+    // The zero timeout drops the client right after it writes its `ClientHello`.
     let _ = timeout(Duration::ZERO, handshake(client)).await;
     let mut bytes = Vec::new();
     server.read_to_end(&mut bytes).await?;

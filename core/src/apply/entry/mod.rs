@@ -1,8 +1,8 @@
-//! The request in a log entry: how it is read, and what must never get into the log.
+//! Decodes the request in a Raft entry, and validates entries before they are proposed.
 //!
-//! An entry that a member cannot apply stops every member, and stops them again at each start. So the last look before
-//! something is proposed is at the encoded entry, by the same reader that applies it, and with the limits of etcd's
-//! members, which may share the log.
+//! An entry that cannot be applied stops every member, again on each restart. The last check before
+//! a proposal therefore decodes the encoded entry, as applying it will, and enforces the limits of
+//! etcd members, which may be in the same cluster.
 
 use bytes::Bytes;
 use prost::Message;
@@ -15,13 +15,15 @@ use crate::checkpoint::bolt::KEY_BYTES_MAX;
 pub use crate::compat::apply_entry::*;
 use crate::error::RequestError;
 
-/// The longest name of a user or a role: names are keys in etcd's database, and its members end where one is longer.
+/// The maximum length of a user or role name. Names are bbolt keys in etcd, and an etcd member
+/// crashes on a longer one.
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX;
 
-/// Reads the request in a normal entry, as leniently as etcd's members do, and as deep: every caller needs
-/// a stack for that. There is none in what etcd up to 3.5 wrote for its old store about itself (the
-/// members' attributes and the cluster version, which are applied separately), nor in v2 requests
-/// that change no v3 data.
+/// Decodes the request in a normal entry, as leniently as etcd and up to the same nesting depth.
+/// The caller's stack must be large enough for that depth.
+///
+/// Returns `None` for v2 requests that change no v3 data. These include the member attributes and
+/// cluster version written by etcd 3.5 and older, which are applied separately.
 pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> {
     if is_v2_without_effect(&entry) {
         return Ok(None);
@@ -32,12 +34,13 @@ pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> 
     }
 }
 
-/// Reads as [`read`] does, and lends the request. It has room for one of every kind: to return it costs more than to read it.
+/// Decodes an entry like [`read`] and passes the request to `visit` by reference. The struct has a
+/// field for every request type, so moving it costs more than decoding it.
 pub(crate) fn with_request<T>(
     entry: &Bytes,
     visit: impl FnOnce(&pb::InternalRaftRequest) -> T,
 ) -> Result<Option<T>, ReadError> {
-    // The strict decoder rejects every v2 request, which leaves those to `read`.
+    // This strict decoding fails for every v2 request; those fall back to `read`.
     let mut request = pb::InternalRaftRequest::default();
     match request.merge(entry.clone()) {
         Ok(()) => Ok(Some(visit(&request))),
@@ -45,7 +48,8 @@ pub(crate) fn with_request<T>(
     }
 }
 
-/// The key of a put, or the first one that a transaction compares, if the entry is laid out as usual. It is only a hint.
+/// Returns the key of a put, or of a transaction's first compare, as a prefetch hint. Assumes the
+/// usual field order and does not decode the whole entry.
 pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
     const PUT: u32 = 4;
     const TXN: u32 = 6;
@@ -59,7 +63,7 @@ pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The first field of a message that is no number, with its tag.
+/// Returns the tag and contents of the first non-varint field of a protobuf message.
 fn first_bytes_field(mut message: &[u8]) -> Option<(u32, &[u8])> {
     loop {
         let (tag, kind) = decode_key(&mut message).ok()?;
@@ -70,7 +74,7 @@ fn first_bytes_field(mut message: &[u8]) -> Option<(u32, &[u8])> {
     }
 }
 
-/// Of a request of etcd's v2 API what tells it apart.
+/// The fields that identify a request of etcd's v2 API.
 #[derive(Clone, PartialEq, Message)]
 struct V2Request {
     #[prost(string, tag = "2")]
@@ -99,7 +103,7 @@ fn is_v2_cluster_metadata(entry: &[u8]) -> bool {
     method == "PUT" && path.ends_with(suffix)
 }
 
-/// Why this version cannot apply the request in a normal entry, if it cannot.
+/// Returns the reason why this version cannot apply a normal entry, or `None` if it can.
 pub fn unsupported_reason(entry: &Bytes) -> Option<String> {
     match read(entry.clone()) {
         Err(error) => Some(not_a_request(&error)),
@@ -109,7 +113,8 @@ pub fn unsupported_reason(entry: &Bytes) -> Option<String> {
     }
 }
 
-/// The end of a member, in words for its operator.
+/// Builds the fatal error for an entry that cannot be applied, with recovery steps for the
+/// operator.
 pub(crate) fn apply_error(index: u64, reason: impl std::fmt::Display) -> ApplyError {
     ApplyError {
         index,
@@ -140,7 +145,7 @@ pub(super) fn unknown_kind(request: &pb::InternalRaftRequest) -> String {
     )
 }
 
-/// Whether nothing is asked for that this version knows.
+/// Returns whether `request` sets none of the request types that this version knows.
 fn is_unknown_kind(request: &pb::InternalRaftRequest) -> bool {
     let empty = pb::InternalRaftRequest {
         id: request.id,
@@ -150,11 +155,10 @@ fn is_unknown_kind(request: &pb::InternalRaftRequest) -> bool {
     *request == empty
 }
 
-/// Refuses an entry that a member could not apply. It comes before the entry is proposed, and lets in less than
-/// [`read`] takes.
+/// Checks that every member can apply `entry`, before it is proposed. Stricter than [`read`].
 ///
 /// # Errors
-/// With what the client is told.
+/// Returns the error to send to the client.
 pub fn check(entry: &Bytes) -> Result<(), RequestError> {
     let request: pb::InternalRaftRequest = decode(entry.clone()).map_err(|error| match error {
         ReadError::TooDeep => RequestError::TooManyOps,
@@ -173,7 +177,8 @@ pub fn check(entry: &Bytes) -> Result<(), RequestError> {
     }
 }
 
-/// Whether applying the request would take entropy: a password must be hashed before it is proposed.
+/// Returns whether `request` has a password but no hash. Hashing needs a random salt, so it would
+/// make applying the entry nondeterministic.
 pub(super) fn has_plain_password(request: &pb::InternalRaftRequest) -> bool {
     if let Some(add) = &request.auth_user_add {
         let no_password = add.options.is_some_and(|options| options.no_password);

@@ -1,4 +1,4 @@
-//! What may get into the log, and what is read out of it.
+//! Tests for validating and decoding Raft entries.
 
 use quorate_proto::encode_entry;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -10,8 +10,8 @@ use crate::lease::Lessor;
 use crate::mvcc::Store;
 use crate::request;
 
-/// So deep may transactions stand in one another: entry, outermost transaction, innermost operation and its put take a
-/// level each, every nested transaction two.
+/// The maximum nesting depth of transactions. The entry, the outer transaction, the innermost
+/// operation and its put each use one protobuf level, and each nested transaction uses two.
 const TXN_DEPTH_MAX: usize = (LEVELS_MAX as usize - 4) / 2;
 
 fn put(key: &str) -> pb::RequestOp {
@@ -55,17 +55,16 @@ fn txn_entry(txn: pb::TxnRequest) -> Bytes {
 fn accepted_txn_is_decoded_and_applied_at_any_depth() {
     for depth in [0, 48, 49, 127, TXN_DEPTH_MAX] {
         let proposed = nested(depth);
-        request::check_txn(&proposed, depth + 1).expect("the allowance is just enough");
+        request::check_txn(&proposed, depth + 1).unwrap();
         assert_eq!(request::txn_cost_bytes(&proposed), 256 + 5);
         let entry = txn_entry(proposed);
-        check(&entry).expect("it may be proposed");
-        let read = read(entry).expect("as was checked").expect("a request");
-        let txn = read.txn.expect("it is one");
+        check(&entry).unwrap();
+        let read = read(entry).unwrap().unwrap();
+        let txn = read.txn.unwrap();
         let (mut store, mut lessor) = (Store::new(), Lessor::default());
-        let response =
-            kv::txn(&mut store, &mut lessor, &txn, ResponseMode::Wanted).expect("applied");
-        assert_eq!(store.get(b"deep").expect("it was put").value, "v");
-        // What else is done with requests and answers on their way.
+        let response = kv::txn(&mut store, &mut lessor, &txn, ResponseMode::Wanted).unwrap();
+        assert_eq!(store.get(b"deep").unwrap().value, "v");
+        // Cloning, formatting and encoding also recurse, and must not overflow the stack.
         assert_eq!(txn.clone(), txn);
         assert!(format!("{txn:?}").contains("deep"));
         assert_eq!(decode(response.encode_to_vec()), Ok(response));
@@ -75,7 +74,7 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
     assert_eq!(
         unsupported_reason(&too_deep),
         None,
-        "etcd may have let it in"
+        "etcd may accept this depth, so it must be applied"
     );
 }
 
@@ -105,7 +104,7 @@ fn names_too_long_for_etcd_are_rejected() {
         assert_eq!(
             unsupported_reason(&too_long),
             None,
-            "it is applied where it is there"
+            "a long name that is already in the log is applied"
         );
     }
 }
@@ -132,7 +131,7 @@ fn only_v2_puts_of_cluster_metadata_are_skipped() {
             method: method.into(),
             path: path.into(),
         };
-        // The id stands before them.
+        // Prepend the request ID, which is field 1.
         Bytes::from([&b"\x08\x4d"[..], &request.encode_to_vec()].concat())
     };
     for path in ["/0/members/8e9e05c52164694d/attributes", "/0/version"] {

@@ -1,8 +1,9 @@
-//! Applying what changes keys: puts, deletions, transactions, compactions, and the end of a lease.
+//! Applies key-value requests: puts, deletes, transactions, compactions and lease revocations.
 //!
-//! Each is a pure function of store, leases and request, the same on every member. Whatever can be refused is refused
-//! before the first write. Only the member whose client waits needs the answer; [`Answer::Unwanted`] lets the
-//! others skip what would be read for it, never what is checked.
+//! Each operation is a deterministic function of the store, the leases and the request. All checks
+//! run before the first write, so no rollback is needed. Only the member with the waiting client
+//! needs the response; [`ResponseMode::Unwanted`] lets the other members skip the reads for it, but
+//! never the checks.
 
 pub use crate::compat::apply_kv::*;
 
@@ -21,12 +22,12 @@ use crate::museum::{self, Bug};
 use crate::mvcc::{Store, WriteTxn};
 use crate::types::{LeaseId, Revision};
 
-/// Whether anybody here waits for the answer.
+/// Whether a client of this member is waiting for the response to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseMode {
-    /// A client of this member waits.
+    /// A client is waiting, so the response must be complete.
     Wanted,
-    /// The answer is dropped: it may lack keys that were only to be shown.
+    /// The response will be discarded, so it may omit range results and the deleted key-values.
     Unwanted,
 }
 
@@ -43,7 +44,7 @@ pub fn put(
     Ok(response)
 }
 
-/// Applies a deletion.
+/// Applies a `DeleteRange` request.
 pub fn delete_range(
     store: &mut Store,
     lessor: &mut Lessor,
@@ -56,8 +57,10 @@ pub fn delete_range(
     Ok(response)
 }
 
-/// Applies a transaction. All compares, also those of nested transactions, and all checks of the path they choose
-/// are made on the state before; then nothing can fail any more.
+/// Applies a transaction.
+///
+/// All compares, including nested ones, and all checks of the chosen branch are evaluated against
+/// the state before the transaction. Once they pass, execution cannot fail.
 pub fn txn(
     store: &mut Store,
     lessor: &mut Lessor,
@@ -80,7 +83,8 @@ pub fn txn(
     Ok(response)
 }
 
-/// Applies a compaction: reads below it are refused from now on. The rows go step by step later.
+/// Applies a compaction. Reads below its revision fail immediately, and the rows are removed
+/// incrementally afterward.
 pub fn compact(
     store: &mut Store,
     request: &pb::CompactionRequest,
@@ -91,8 +95,8 @@ pub fn compact(
     })
 }
 
-/// Deletes the keys of an ended lease, in byte order and in one revision; returns the revision of the store, which
-/// is the old one if none of the keys exists.
+/// Deletes the keys of a revoked lease, in byte order and in one revision. Returns the store's
+/// revision, which is unchanged if none of the keys exists.
 pub fn delete_leased_keys(
     store: &mut Store,
     lessor: &mut Lessor,
@@ -109,7 +113,8 @@ pub fn delete_leased_keys(
     txn.end()
 }
 
-/// The checks of a put, and the key as it is before if the put needs it.
+/// Validates a put. Returns the key's current version if the request needs it for `prev_kv`,
+/// `ignore_value` or `ignore_lease`.
 fn check_put(
     store: &Store,
     lessor: &Lessor,
@@ -136,8 +141,8 @@ fn put_in_txn(
     request: &pb::PutRequest,
     previous: Option<KeyValue>,
 ) -> pb::PutResponse {
-    // The key may be gone if an operation before deleted it (checks see the state before). etcd dies of that; here
-    // what is to be kept is then empty.
+    // An earlier operation in the transaction may have deleted the key after the checks passed.
+    // etcd crashes in that case; here the ignored value or lease becomes empty.
     let kept = previous.clone().unwrap_or_default();
     let value = if request.ignore_value {
         &kept.value
@@ -153,8 +158,8 @@ fn put_in_txn(
     if old_lease != lease {
         detach(lessor, old_lease, &request.key);
     }
-    // Even if it is the old one: a restored key may name a lease that did not exist then. One that does not exist now
-    // (only an old lease that is kept can be such) is left alone.
+    // Attach even if the lease is unchanged: a restored key may refer to a lease that was granted
+    // only later. `attach` ignores a missing lease, which only `ignore_lease` can produce.
     if lease.0 != 0 {
         lessor.attach(lease, &request.key);
     }
@@ -189,7 +194,7 @@ fn delete_range_in_txn(
     })
 }
 
-/// The operations of a transaction that its compares have chosen.
+/// The branch of a transaction (`success` or `failure`) that its compares selected.
 #[derive(Debug)]
 struct Branch<'a> {
     succeeded: bool,
@@ -211,7 +216,7 @@ fn choose_branch<'a>(store: &Store, request: &'a pb::TxnRequest) -> Branch<'a> {
     } else {
         &request.failure
     };
-    // An operation without a request was refused by the API.
+    // Request validation has already rejected empty operations.
     let requests = list
         .iter()
         .filter_map(|operation| operation.request.as_ref());
@@ -277,7 +282,7 @@ fn execute(
             response: Some(response),
         });
     }
-    // The headers of nested answers stay zero; the outer one gets its revision at the end.
+    // Nested responses keep revision 0. `txn` sets the revision of the outermost response.
     Ok(pb::TxnResponse {
         header: Some(header(Revision(0))),
         succeeded: branch.succeeded,

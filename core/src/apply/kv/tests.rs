@@ -1,4 +1,4 @@
-//! One test a rule.
+//! Tests for applying key-value requests, one rule per test.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl State {
     fn grant(&mut self, id: i64) {
         self.lessor
             .grant(Time(0).after(Duration::ZERO), LeaseId(id), 60)
-            .expect("a new lease");
+            .unwrap();
     }
 
     fn put(&mut self, request: pb::PutRequest) -> Result<pb::PutResponse, RequestError> {
@@ -46,7 +46,7 @@ impl State {
             &request,
             ResponseMode::Wanted,
         )
-        .expect("deletions are not refused")
+        .unwrap()
     }
 
     fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
@@ -128,7 +128,7 @@ fn success(operations: Vec<pb::RequestOp>) -> pb::TxnRequest {
 }
 
 fn header_revision(header: &Option<pb::ResponseHeader>) -> i64 {
-    header.as_ref().expect("there is a header").revision
+    header.as_ref().unwrap().revision
 }
 
 #[test]
@@ -149,33 +149,31 @@ fn lease_not_found_takes_precedence_over_key_not_found() {
 #[test]
 fn ignore_flags_keep_value_or_lease_and_increment_version() {
     let mut state = State::with_lease(7);
-    state
-        .put(put_request("k", "v", 7))
-        .expect("the lease exists");
+    state.put(put_request("k", "v", 7)).unwrap();
     state
         .put(pb::PutRequest {
             ignore_lease: true,
             ..put_request("k", "w", 0)
         })
-        .expect("the key exists");
+        .unwrap();
     let response = state.put(pb::PutRequest {
         ignore_value: true,
         prev_kv: true,
         ..put_request("k", "", 0)
     });
-    let response = response.expect("the key exists");
-    let previous = response.prev_kv.expect("asked for");
+    let response = response.unwrap();
+    let previous = response.prev_kv.unwrap();
     assert_eq!(
         (&previous.value[..], previous.lease, previous.version),
         (&b"w"[..], 7, 2)
     );
     assert_eq!(header_revision(&response.header), 4);
-    let kv = state.store.get(b"k").expect("put");
+    let kv = state.store.get(b"k").unwrap();
     assert_eq!((&kv.value[..], kv.lease, kv.version), (&b"w"[..], 0, 3));
     assert_eq!(
         state.leased(7),
         Vec::<Vec<u8>>::new(),
-        "a put without lease detaches"
+        "a put without a lease detaches the key"
     );
 }
 
@@ -183,15 +181,9 @@ fn ignore_flags_keep_value_or_lease_and_increment_version() {
 fn put_and_delete_update_lease_attachments() {
     let mut state = State::with_lease(7);
     state.grant(8);
-    state
-        .put(put_request("a", "", 7))
-        .expect("the lease exists");
-    state
-        .put(put_request("b", "", 7))
-        .expect("the lease exists");
-    state
-        .put(put_request("a", "", 8))
-        .expect("the lease exists");
+    state.put(put_request("a", "", 7)).unwrap();
+    state.put(put_request("b", "", 7)).unwrap();
+    state.put(put_request("a", "", 8)).unwrap();
     assert_eq!(
         (state.leased(7), state.leased(8)),
         (vec![b"b".to_vec()], vec![b"a".to_vec()])
@@ -204,9 +196,7 @@ fn put_and_delete_update_lease_attachments() {
 fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
     let mut state = State::with_lease(7);
     for key in ["b", "c", "a"] {
-        state
-            .put(put_request(key, "", 7))
-            .expect("the lease exists");
+        state.put(put_request(key, "", 7)).unwrap();
     }
     let keys = vec!["c".into(), "a".into(), "b".into(), "gone".into()];
     assert_eq!(
@@ -223,7 +213,7 @@ fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
     assert_eq!(
         delete_leased_keys(&mut state.store, &mut state.lessor, vec![]),
         Revision(5),
-        "no key, no revision"
+        "deleting no keys creates no revision"
     );
 }
 
@@ -235,7 +225,7 @@ fn empty_delete_creates_no_revision() {
         (response.deleted, header_revision(&response.header)),
         (0, 1)
     );
-    state.put(put_request("k", "v", 0)).expect("fine");
+    state.put(put_request("k", "v", 0)).unwrap();
     let response = state.delete("a", "z");
     assert_eq!(
         (response.deleted, header_revision(&response.header)),
@@ -247,7 +237,7 @@ fn empty_delete_creates_no_revision() {
 #[test]
 fn txn_operations_see_earlier_writes_and_report_their_revision() {
     let mut state = State::default();
-    state.put(put_request("old", "", 0)).expect("fine");
+    state.put(put_request("old", "", 0)).unwrap();
     let inner = success(vec![op_put("c", "3")]);
     let request = success(vec![
         op_get("a", 0),
@@ -258,22 +248,16 @@ fn txn_operations_see_earlier_writes_and_report_their_revision() {
         op(Request::RequestTxn(inner)),
         op_get("old", 2),
     ]);
-    let response = state.txn(&request).expect("nothing to refuse");
+    let response = state.txn(&request).unwrap();
     assert_eq!(header_revision(&response.header), 3);
     let results: Vec<_> = response
         .responses
         .iter()
-        .map(|response| {
-            match response
-                .response
-                .as_ref()
-                .expect("each operation is answered")
-            {
-                Response::ResponseRange(range) => (header_revision(&range.header), range.kvs.len()),
-                Response::ResponsePut(put) => (header_revision(&put.header), 0),
-                Response::ResponseDeleteRange(delete) => (header_revision(&delete.header), 0),
-                Response::ResponseTxn(txn) => (header_revision(&txn.header), txn.responses.len()),
-            }
+        .map(|response| match response.response.as_ref().unwrap() {
+            Response::ResponseRange(range) => (header_revision(&range.header), range.kvs.len()),
+            Response::ResponsePut(put) => (header_revision(&put.header), 0),
+            Response::ResponseDeleteRange(delete) => (header_revision(&delete.header), 0),
+            Response::ResponseTxn(txn) => (header_revision(&txn.header), txn.responses.len()),
         })
         .collect();
     assert_eq!(
@@ -325,12 +309,7 @@ fn only_the_chosen_branch_is_checked() {
         failure: vec![op_get("k", 99)],
         ..pb::TxnRequest::default()
     };
-    assert!(
-        state
-            .txn(&request)
-            .expect("the failure list is not done")
-            .succeeded
-    );
+    assert!(state.txn(&request).unwrap().succeeded);
 }
 
 #[test]
@@ -351,7 +330,7 @@ fn nested_compares_use_the_initial_state() {
             op_put("k", ""),
             op(Request::RequestTxn(inner)),
         ]))
-        .expect("nothing to refuse");
+        .unwrap();
     assert_eq!(
         (state.value("was-absent"), state.value("was-there")),
         (Some(String::new()), None)
@@ -361,16 +340,14 @@ fn nested_compares_use_the_initial_state() {
 #[test]
 fn compares_match_etcd() {
     let mut state = State::with_lease(7);
-    state
-        .put(put_request("k", "b", 7))
-        .expect("the lease exists");
-    state.put(put_request("k2", "b", 0)).expect("fine");
+    state.put(put_request("k", "b", 7)).unwrap();
+    state.put(put_request("k2", "b", 0)).unwrap();
     let mut holds = |compare: pb::Compare| {
         let request = pb::TxnRequest {
             compare: vec![compare],
             ..pb::TxnRequest::default()
         };
-        state.txn(&request).expect("nothing to refuse").succeeded
+        state.txn(&request).unwrap().succeeded
     };
     use CompareResult::{Equal, Greater, Less, NotEqual};
     use CompareTarget::{Create, Lease, Mod, Value, Version};
@@ -392,7 +369,7 @@ fn compares_match_etcd() {
     assert!(holds(compare("k", Mod, Less, TargetUnion::ModRevision(3))));
     assert!(holds(compare("k", Version, Equal, TargetUnion::Version(1))));
     assert!(holds(compare("k", Lease, Equal, TargetUnion::Lease(7))));
-    // A missing key has zeros, but no value that anything could be said of.
+    // A missing key compares as zero for numeric targets, and fails every value compare.
     assert!(holds(compare(
         "absent",
         Create,
@@ -404,7 +381,7 @@ fn compares_match_etcd() {
         !holds(compare("absent", Value, NotEqual, text("b")))
             && !holds(compare("absent", Value, Equal, text("")))
     );
-    // An operand of another kind is zero.
+    // An operand whose type does not match the target is treated as zero.
     assert!(!holds(compare(
         "k",
         Version,
@@ -417,12 +394,12 @@ fn compares_match_etcd() {
         Greater,
         TargetUnion::ModRevision(1)
     )));
-    // An unknown relation holds.
+    // An unknown compare operator evaluates to true.
     assert!(holds(pb::Compare {
         result: 9,
         ..compare("k", Version, Equal, TargetUnion::Version(5))
     }));
-    // Of a range every key must satisfy it; a range without keys is a missing key.
+    // A range compare must hold for every key. An empty range behaves like a missing key.
     let over = |range_end: &'static [u8], compare: pb::Compare| pb::Compare {
         range_end: Bytes::from_static(range_end),
         ..compare
@@ -441,13 +418,13 @@ fn compares_match_etcd() {
 #[test]
 fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let mut state = State::default();
-    state.put(put_request("k", "1", 0)).expect("fine");
+    state.put(put_request("k", "1", 0)).unwrap();
     state
         .txn(&success(vec![op_delete("a", b"\0"), op_put("k", "2")]))
-        .expect("the quirk lets it pass");
-    let kv = state.store.get(b"k").expect("put last");
+        .unwrap();
+    let kv = state.store.get(b"k").unwrap();
     assert_eq!((kv.create_revision, kv.version), (3, 1));
-    state.store.compact(Revision(3)).expect("an old revision");
+    state.store.compact(Revision(3)).unwrap();
     while !state.store.compact_step(1) {}
     assert_eq!(state.value("k"), Some("2".to_owned()));
 }
@@ -455,7 +432,7 @@ fn key_deleted_and_put_in_one_txn_survives_compaction() {
 #[test]
 fn ignore_value_after_delete_in_one_txn_stores_an_empty_value() {
     let mut state = State::default();
-    state.put(put_request("k", "1", 0)).expect("fine");
+    state.put(put_request("k", "1", 0)).unwrap();
     let keep_value = pb::PutRequest {
         ignore_value: true,
         ..put_request("k", "", 0)
@@ -465,7 +442,7 @@ fn ignore_value_after_delete_in_one_txn_stores_an_empty_value() {
             op_delete("a", b"\0"),
             op(Request::RequestPut(keep_value)),
         ]))
-        .expect("it was there before");
+        .unwrap();
     assert_eq!(state.value("k"), Some(String::new()));
 }
 
@@ -502,13 +479,13 @@ fn response_mode_does_not_affect_the_state() {
 #[test]
 fn compaction_returns_the_current_revision() {
     let mut state = State::default();
-    state.put(put_request("k", "1", 0)).expect("fine");
-    state.put(put_request("k", "2", 0)).expect("fine");
+    state.put(put_request("k", "1", 0)).unwrap();
+    state.put(put_request("k", "2", 0)).unwrap();
     let request = pb::CompactionRequest {
         revision: 2,
         physical: false,
     };
-    let response = compact(&mut state.store, &request).expect("an old revision");
+    let response = compact(&mut state.store, &request).unwrap();
     assert_eq!(header_revision(&response.header), 3);
     assert_eq!(
         compact(&mut state.store, &request),

@@ -1,4 +1,4 @@
-//! Changes one by one: etcd's refusals, and what the image holds afterwards.
+//! Tests that auth changes return the same errors and store the same records as etcd.
 
 use quorate_proto::authpb::{Role, User};
 
@@ -7,7 +7,7 @@ use super::*;
 fn assert_rejected(auth: &mut Auth, request: &pb::InternalRaftRequest, error: RequestError) {
     let before = auth.export();
     assert_eq!(apply(auth, request), Err(error), "{request:?}");
-    assert_eq!(auth.export(), before, "a refused request changes nothing");
+    assert_eq!(auth.export(), before, "a rejected request changes nothing");
 }
 
 #[test]
@@ -16,7 +16,7 @@ fn enable_requires_root_user_and_role_and_is_idempotent() {
     assert_rejected(&mut auth, &enable(), RequestError::RootUserNotExist);
     apply_all(&mut auth, &[add_user("root")]);
     assert_rejected(&mut auth, &enable(), RequestError::RootRoleNotExist);
-    // The role itself need not exist.
+    // The `root` role must be granted, but does not have to exist.
     apply_all(&mut auth, &[grant_role("root", "root"), enable(), enable()]);
     assert_eq!(
         (auth.rules().is_enabled(), auth.rules().revision()),
@@ -163,7 +163,7 @@ fn exported_records_match_etcd() {
         add_role("reader"),
         grant_role("bob", "writer"),
         grant_role("bob", "reader"),
-        // Not a change.
+        // A repeated grant does not increment the auth revision.
         grant_role("bob", "reader"),
         grant("writer", Type::Write, b"k", b""),
         grant("writer", Type::Write, b"a", b"\0"),
@@ -219,7 +219,8 @@ fn grant_updates_only_the_first_permission_of_a_key() {
         grant("reader", Type::Write, b"a", b"c"),
     ];
     apply_all(&mut auth, &requests);
-    // As in etcd 3.7.4: the second grant of [a, c) does not find the first one behind [a, b).
+    // As in etcd 3.7.4, the second grant of [a, c) adds a duplicate, because only the first
+    // permission with key `a`, which is [a, b), is considered for an update.
     let permissions = [
         permission(Type::Read, b"a", b"b"),
         permission(Type::Read, b"a", b"c"),
@@ -246,13 +247,16 @@ fn grant_that_leaves_a_stale_permission_is_detected() {
     assert!(leaves_stale("editor", Type::Read, b"c"));
     assert!(
         !leaves_stale("editor", Type::Read, b"b"),
-        "etcd finds the first"
+        "the first permission is updated in place"
     );
     assert!(
         !leaves_stale("editor", Type::Readwrite, b"c"),
-        "it stays as it is"
+        "the type is unchanged"
     );
-    assert!(!leaves_stale("editor", Type::Read, b"d"), "it is new");
+    assert!(
+        !leaves_stale("editor", Type::Read, b"d"),
+        "the range is new"
+    );
     assert!(!leaves_stale("nobody", Type::Read, b"c"));
 }
 
@@ -285,7 +289,7 @@ fn root_role_reports_access_to_all_keys() {
     assert_eq!(response.perm, [permission(Type::Readwrite, b"", b"\0")]);
 }
 
-/// What base64.StdEncoding of Go 1.26 makes of these.
+/// Inputs, and the results of decoding them with `base64.StdEncoding` in Go 1.26.
 const GO_BASE64_RESULTS: &[(&str, Option<&str>)] = &[
     ("", Some("")),
     ("aGFzaA==", Some("hash")),
@@ -319,18 +323,14 @@ fn password_hash_decoding_matches_go() {
             Default::default(),
             &change_password("alice", base64),
         );
-        assert_eq!(
-            changed.expect("it is ours").is_ok(),
-            hash.is_some(),
-            "{base64:?}"
-        );
+        assert_eq!(changed.unwrap().is_ok(), hash.is_some(), "{base64:?}");
         let rules = auth.rules();
         assert_eq!(
             rules.revision(),
             before + u64::from(hash.is_some()),
             "{base64:?}"
         );
-        let stored = rules.user("alice").expect("it is there").password.clone();
+        let stored = rules.user("alice").unwrap().password.clone();
         assert_eq!(stored, hash.unwrap_or("hash"), "{base64:?}");
     }
 }

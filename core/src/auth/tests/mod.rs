@@ -1,4 +1,4 @@
-//! Properties of auth, each by its name.
+//! Shared helpers for the auth tests, and tests for tokens and concurrent readers.
 
 mod changes;
 mod model;
@@ -156,16 +156,16 @@ fn login(name: &str, simple_token: &str) -> pb::InternalRaftRequest {
     }
 }
 
-/// Applies a request that only auth knows.
+/// Applies an auth request and checks the invariants.
 fn apply(auth: &mut Auth, request: &pb::InternalRaftRequest) -> Result<Response, RequestError> {
     let applied = auth
         .apply(Index(28), pb::ResponseHeader::default(), request)
-        .expect("a request of auth");
+        .unwrap();
     auth.check();
     applied
 }
 
-/// The same, whose answer is known.
+/// Applies auth requests that must all succeed.
 fn apply_all(auth: &mut Auth, requests: &[pb::InternalRaftRequest]) {
     for request in requests {
         apply(auth, request).unwrap_or_else(|error| panic!("{request:?}: {error}"));
@@ -179,7 +179,7 @@ fn identity_of(auth: &Auth, user: &str) -> Identity {
     }
 }
 
-/// Auth that is on, with root.
+/// Returns an auth store with a `root` user and authentication enabled.
 fn enabled() -> Auth {
     let mut auth = Auth::default();
     apply_all(
@@ -262,7 +262,7 @@ fn snapshot_updates_views_but_not_rules_already_in_use() {
     assert_eq!(view.rules().export(), other.export());
     assert!(
         before.user("root").is_some(),
-        "who has begun to read goes on"
+        "rules that are in use stay unchanged"
     );
     assert!(before.user("alice").is_none());
 }

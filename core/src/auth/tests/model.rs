@@ -1,4 +1,4 @@
-//! Auth against a model that stores plain lists and asks every key.
+//! Model-based tests that compare the auth store with a naive reference implementation.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const ROLES: [&str; 3] = ["reader", "root", "writer"];
 const KEYS: [&[u8]; 6] = [b"a", b"a\0", b"b", b"ba", b"c", b"\xff"];
 const ENDS: [&[u8]; 7] = [b"", b"\0", b"a\0", b"b", b"ba", b"bb", b"d"];
 
-/// (kind, key, range end).
+/// A permission as (access type, key, range end).
 type Grant = (Type, Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug, Default)]
@@ -36,7 +36,7 @@ enum Step {
     DeleteRole(&'static str),
     Grant(&'static str, Type, &'static [u8], &'static [u8]),
     Revoke(&'static str, &'static [u8], &'static [u8]),
-    /// Write the image and read it back.
+    /// Exports the auth store and restores it, as a restart from a checkpoint does.
     Restart,
 }
 
@@ -82,7 +82,6 @@ impl Step {
 }
 
 impl Model {
-    /// The user's roles.
     fn roles_of(&mut self, user: &str) -> Result<&mut Vec<String>, RequestError> {
         self.users.get_mut(user).ok_or(RequestError::UserNotFound)
     }
@@ -97,7 +96,7 @@ impl Model {
         Ok(())
     }
 
-    /// Whether the auth revision grows.
+    /// Applies `step` and returns whether it increments the auth revision.
     fn change(&mut self, step: &Step) -> Result<bool, RequestError> {
         let protected = |user: &str, role: &str| user == "root" && role == "root";
         match *step {
@@ -159,7 +158,8 @@ impl Model {
                     return Err(RequestError::InvalidAuthMgmt);
                 }
                 let grants = self.grants_of(role)?;
-                // Which of several grants of one key is first is etcd's quirk, tested by itself.
+                // The model ignores etcd's handling of several grants for one key, which has its
+                // own test.
                 grants.retain(|(_, existing, existing_end)| existing != key || existing_end != end);
                 grants.push((kind, key.into(), end.into()));
             }
@@ -200,7 +200,8 @@ impl Model {
                 .any(covers)
     }
 
-    /// A range is covered if its first key is, and every key at which some permission could end.
+    /// Returns whether `user` may access a whole range. It suffices to check the first key and
+    /// every key within the range at which a permission ends.
     fn permits_range(&self, user: &str, key: &[u8], end: &[u8], access: Access) -> bool {
         let is_open = end == b"\0";
         let inside = |at: &[u8]| at > key && (is_open || at < end);
@@ -216,7 +217,8 @@ impl Model {
     }
 }
 
-/// Grants of one key with several ends are etcd's quirk: the model would not know which of them counts.
+/// Returns whether `step` grants a key that the role already has with a different range end. etcd
+/// has a quirk in that case, which the model does not reproduce.
 fn is_ambiguous(model: &Model, step: &Step) -> bool {
     let Step::Grant(role, _, key, end) = step else {
         return false;
@@ -256,7 +258,8 @@ proptest! {
         }
     }
 
-    /// Two members, one of which is restarted from its image at any time, hold the same at every entry.
+    /// A member that restarts from checkpoints at random points has the same auth state after every
+    /// entry as a member that never restarts.
     #[test]
     fn restored_auth_store_matches_one_that_never_restarted(steps in prop::collection::vec(step(), 1..60)) {
         let (mut steady, mut restarted) = (Auth::default(), Auth::default());

@@ -1,4 +1,4 @@
-//! Which requests are let through, with etcd's errors in etcd's order.
+//! Tests that permission checks allow the same requests and return the same errors as etcd.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
@@ -9,7 +9,8 @@ use crate::auth::{permit, permit_admin, permit_lease, permit_read_txn, permit_wa
 use crate::lease::Lessor;
 use crate::types::{LeaseId, Time};
 
-/// Auth with alice, who reads [a, c) and [c, d), writes k, and has a lease in common with root: 1 holds k, 2 holds x.
+/// Returns an auth store in which alice may read [a, c) and [c, d) and write `k`, and a lessor with
+/// `k` attached to lease 1 and `x` to lease 2.
 fn fixture() -> (Auth, Lessor) {
     let mut auth = enabled();
     let requests = [
@@ -25,9 +26,7 @@ fn fixture() -> (Auth, Lessor) {
     apply_all(&mut auth, &requests);
     let mut lessor = Lessor::default();
     for (lease, key) in [(1, b"k"), (2, b"x")] {
-        lessor
-            .grant(Time(0), LeaseId(lease), 10)
-            .expect("a free id");
+        lessor.grant(Time(0), LeaseId(lease), 10).unwrap();
         assert!(lessor.attach(LeaseId(lease), key));
     }
     (auth, lessor)
@@ -81,7 +80,7 @@ fn ranges_of_several_roles_are_merged() {
     assert_eq!(reads(b"a", b"\0"), DENIED);
     assert_eq!(reads(b"d", b""), DENIED);
     assert_eq!(reads(b"k", b""), DENIED);
-    // A range that holds nothing: its first key decides.
+    // For an inverted range, only the start key is checked.
     assert_eq!(reads(b"b", b"a"), Ok(()));
     assert_eq!(reads(b"k", b"a"), DENIED);
 }
@@ -146,7 +145,7 @@ fn anonymous_unknown_and_stale_identities_get_distinct_errors() {
     assert_eq!(check(&alice), Ok(()));
     alice.revision -= 1;
     assert_eq!(check(&alice), Err(RequestError::AuthOldRevision));
-    // Even root; administration alone goes by the name.
+    // A stale auth revision is rejected even for root, but the admin check uses only the name.
     let root = Identity {
         user: "root".into(),
         revision: 1,
@@ -187,7 +186,7 @@ fn put_requires_read_for_prev_kv_and_write_for_all_lease_keys() {
     assert_eq!(check_as("alice", put_request(put("k", 1, false))), Ok(()));
     assert_eq!(check_as("alice", put_request(put("k", 2, false))), DENIED);
     assert_eq!(check_as("root", put_request(put("k", 2, true))), Ok(()));
-    // Whether the lease exists is not auth's question.
+    // The permission check passes for a lease that does not exist.
     assert_eq!(check_as("alice", put_request(put("k", 3, false))), Ok(()));
 }
 
@@ -279,7 +278,7 @@ fn lease_operations_require_access_to_attached_keys() {
     assert_eq!(check(&lessor, "alice", None, false), DENIED);
     assert_eq!(check(&lessor, "root", None, false), Ok(()));
     for id in [1, 2] {
-        lessor.revoke(LeaseId(id)).expect("it exists");
+        lessor.revoke(LeaseId(id)).unwrap();
     }
     assert_eq!(check(&lessor, "alice", None, false), Ok(()));
     assert_eq!(
@@ -336,7 +335,7 @@ fn users_can_get_themselves_and_their_roles() {
     );
 }
 
-/// etcd has looked at the operations of nested transactions less closely than at others three times over.
+/// etcd has had three bugs in which operations in nested transactions skipped permission checks.
 #[test]
 fn permissions_are_checked_at_every_nesting_depth() {
     let nested = |request: Request, depth: usize| {
@@ -397,7 +396,7 @@ fn permissions_are_checked_at_every_nesting_depth() {
     for depth in [0, 1, 2, 47, 127, 254] {
         for (case, request, expected) in &cases {
             let result = check_as("alice", nested(request.clone(), depth));
-            assert_eq!(result, *expected, "{case}, {depth} deep");
+            assert_eq!(result, *expected, "{case} at depth {depth}");
             assert_eq!(check_as("root", nested(request.clone(), depth)), Ok(()));
         }
     }

@@ -1,26 +1,27 @@
-//! The rules of `bbolt check`: each page below the high water mark is reached exactly once or free exactly once,
-//! keys are in order and page types are right.
+//! A consistency check with the rules of `bbolt check`: each page below the high water mark is
+//! either reachable or free, exactly once, keys are sorted, and page types are valid.
 
 use super::page::{PageLocation, u16_at, u32_at, u64_at};
 use super::read::{Bucket, Database, Item};
 use super::{FLAG_FREELIST, NO_FREELIST, PAGE_HEADER_BYTES};
 use crate::checkpoint::DatabaseError;
 
-/// etcd does not nest buckets at all. The limit keeps hostile images off the stack.
+/// The maximum depth of nested buckets, so that a malicious file cannot overflow the stack. etcd
+/// does not nest buckets.
 const NESTING_MAX: usize = 32;
 
-/// How an image's pages are used.
+/// Page usage statistics of a bbolt file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pages {
-    /// Meta, freelist and tree pages, overflow pages included.
+    /// The number of meta, freelist and tree pages, including overflow pages.
     pub used: u64,
-    /// Pages in no use.
+    /// The number of free pages.
     pub free: u64,
-    /// Key-value pairs in all buckets.
+    /// The number of key-value pairs in all buckets.
     pub pairs: u64,
 }
 
-/// A set of pages.
+/// A bitset of page IDs.
 #[derive(Debug)]
 pub(super) struct PageSet {
     bits: Vec<u64>,
@@ -29,15 +30,16 @@ pub(super) struct PageSet {
 
 impl PageSet {
     fn new(high_water: u64) -> Self {
-        let words =
-            usize::try_from(high_water.div_ceil(64)).expect("the image holds a page for each");
+        let words = usize::try_from(high_water.div_ceil(64))
+            .expect("the file contains every page below the high water mark");
         Self {
             bits: vec![0; words],
             count: 0,
         }
     }
 
-    /// Adds `id` and the `overflow` pages after it, all below the high water mark; none may be in the set.
+    /// Marks page `id` and its `overflow` pages as used, and fails if any is already marked. All of
+    /// them must be below the high water mark.
     pub(super) fn claim(
         &mut self,
         id: u64,
@@ -45,8 +47,8 @@ impl PageSet {
         location: &PageLocation,
     ) -> Result<(), DatabaseError> {
         for page in id..=id + overflow {
-            let word =
-                &mut self.bits[usize::try_from(page / 64).expect("below the high water mark")];
+            let word = &mut self.bits
+                [usize::try_from(page / 64).expect("the page is below the high water mark")];
             let bit = 1 << (page % 64);
             if *word & bit != 0 {
                 return Err(location.damaged(0, format!("page {page} is used twice")));
@@ -59,7 +61,7 @@ impl PageSet {
 }
 
 impl Database {
-    /// Walks the whole image; the first violation of a rule is the error.
+    /// Checks the whole file for consistency, and returns its page usage or the first violation.
     pub fn check(&self) -> Result<Pages, DatabaseError> {
         let meta = &self.meta;
         let mut pages = PageSet::new(meta.high_water);
@@ -81,7 +83,7 @@ impl Database {
         pages = check_bucket(&self.root(), pages, 0, &mut pairs)?;
         let used = pages.count;
         let Some(free) = freelist else {
-            // Without a list, free pages are found by this very walk when the image is opened.
+            // Without a stored freelist, bbolt treats every unreachable page as free.
             return Ok(Pages {
                 used,
                 free: meta.high_water - used,
@@ -112,12 +114,12 @@ impl Database {
         })
     }
 
-    /// The ids in the stored freelist, whose own pages are claimed.
+    /// Returns the page IDs in the stored freelist, and marks the freelist's own pages as used.
     fn free_pages(&self, pages: &mut PageSet) -> Result<Vec<u64>, DatabaseError> {
         let id = self.meta.freelist;
         let location = self.page_location(id);
         let size = self.meta.page_size as usize;
-        let start = usize::try_from(location.offset).expect("inside the image");
+        let start = usize::try_from(location.offset).expect("the freelist starts inside the file");
         let header = &self.bytes[start..start + PAGE_HEADER_BYTES];
         if u64_at(header, 0) != id || u16_at(header, 8) != FLAG_FREELIST {
             return Err(location.damaged(0, "expected a freelist page"));
@@ -127,7 +129,8 @@ impl Database {
             return Err(location.damaged(12, "the freelist extends past the high water mark"));
         }
         pages.claim(id, overflow, &location)?;
-        let length = (usize::try_from(overflow).expect("inside the image") + 1) * size;
+        let length =
+            (usize::try_from(overflow).expect("the freelist ends inside the file") + 1) * size;
         let content = &self.bytes[start + PAGE_HEADER_BYTES..start + length];
         let (count, list) = match u16_at(header, 10) {
             u16::MAX => (u64_at(content, 0), &content[8..]),
@@ -142,7 +145,7 @@ impl Database {
         let (ids, _) = list.as_chunks::<8>();
         Ok(ids
             .iter()
-            .take(usize::try_from(count).expect("it fits"))
+            .take(usize::try_from(count).expect("the count fits in the freelist"))
             .map(|id| u64::from_le_bytes(*id))
             .collect())
     }
@@ -172,10 +175,16 @@ fn check_bucket(
                         inner.damaged(format!("buckets nested more than {NESTING_MAX} deep"))
                     );
                 }
-                let pages = items.visited.take().expect("put there above");
+                let pages = items
+                    .visited
+                    .take()
+                    .expect("the iterator was created with a page set");
                 items.visited = Some(check_bucket(&inner, pages, depth + 1, pairs)?);
             }
         }
     }
-    Ok(items.visited.take().expect("put there above"))
+    Ok(items
+        .visited
+        .take()
+        .expect("the iterator was created with a page set"))
 }

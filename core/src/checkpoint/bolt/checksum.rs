@@ -1,8 +1,9 @@
-//! The seal of an image: what tells that a disk has given back other bytes than were written.
+//! A whole-file CRC-32 checksum that detects silent disk corruption in a bbolt file.
 //!
-//! bbolt's format has sums of its two meta pages only; a bit that changes anywhere else would be served as data. The
-//! seal is in both meta pages, behind the meta. bbolt writes meta pages whole, so the first transaction that changes
-//! the image takes a seal away and moves the current meta on: such an image is no longer ours, and not judged here.
+//! bbolt checksums only its two meta pages, so a bit flip anywhere else would be served as data.
+//! Quorate stores its checksum in both meta pages, after the meta struct. bbolt rewrites a meta
+//! page in full, so its first write transaction erases one copy and advances the transaction ID. A
+//! file that bbolt has modified is therefore recognized, and not verified.
 
 use super::read::Database;
 use super::{META_BYTES, Meta, PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
@@ -10,15 +11,16 @@ use crate::checkpoint::DatabaseError;
 
 const CHECKSUM_BYTES: usize = 16;
 
-/// How much is summed up at a time.
+/// The number of bytes checksummed between progress callbacks.
 const CHUNK_BYTES: usize = 1 << 20;
 
 const MAGIC: [u8; 8] = *b"quorate\x01";
 
-/// What the pages of an image add up to.
+/// The checksum record that is stored in each meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileChecksum {
-    /// CRC-32 of all pages but the two metas: zlib's, which every tool can compute.
+    /// The CRC-32 of all pages except the two meta pages. It uses zlib's polynomial, so that common
+    /// tools can compute it.
     pub(super) sum: u32,
 }
 
@@ -34,12 +36,14 @@ impl FileChecksum {
 }
 
 impl Database {
-    /// Refuses an image that was sealed and has changed since, though no bbolt has changed it.
+    /// Verifies the file's checksum. Accepts a file that has no checksum or that bbolt has
+    /// modified.
     pub fn verify_checksum(&self) -> Result<(), DatabaseError> {
         self.verify_checksum_with_progress(|_| {})
     }
 
-    /// The same, and says after each piece how many bytes were read.
+    /// Like [`Self::verify_checksum`], but calls `on_read` with the size of each chunk that it
+    /// reads.
     pub fn verify_checksum_with_progress(
         &self,
         mut on_read: impl FnMut(usize),
@@ -68,7 +72,7 @@ impl Database {
                 ));
             }
         }
-        let length = usize::try_from(self.length()).expect("the image is in memory");
+        let length = usize::try_from(self.length()).expect("the file fits in the address space");
         let mut sum = crc32fast::Hasher::new();
         for chunk in self.bytes[2 * PAGE_SIZE..length].chunks(CHUNK_BYTES) {
             sum.update(chunk);
@@ -95,13 +99,13 @@ fn corruption_error(page: u64, problem: &str) -> DatabaseError {
     }
 }
 
-/// The image as a writer would leave it that does not seal.
+/// Returns a copy of `file` with the checksums zeroed, as bbolt would have written it.
 #[cfg(test)]
 pub(in crate::checkpoint) fn without_checksum(file: &[u8]) -> Vec<u8> {
     let mut file = file.to_vec();
     for page in [0, PAGE_SIZE] {
         let checksum = &mut file[page + PAGE_HEADER_BYTES + META_BYTES..][..CHECKSUM_BYTES];
-        assert_eq!(checksum[..8], MAGIC, "every image is sealed");
+        assert_eq!(checksum[..8], MAGIC, "the writer always adds a checksum");
         checksum.fill(0);
     }
     file

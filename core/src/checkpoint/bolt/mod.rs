@@ -1,29 +1,35 @@
-//! Dense bbolt images: a bulk writer, a reader for any image, and a checker with `bbolt check`'s rules.
+//! The bbolt file format: a bulk-loading B+tree writer, a zero-copy reader, and a consistency
+//! checker that follows `bbolt check`.
 //!
-//! This module owns the page format. It never changes an image in place, keeps no cache and knows nothing of
-//! what the buckets mean. All numbers are little-endian; page `p` begins at byte `p * page_size`:
+//! This module never modifies a file in place, has no cache, and does not interpret the buckets.
+//! All integers are little-endian, and page `p` starts at byte `p * page_size`:
 //!
 //! ```text
-//! page     id u64 | flags u16 | count u16 | overflow u32 | content; `overflow` more pages belong to it, headless
-//! meta     magic u32 | version u32 | page_size u32 | flags u32 | root u64 | sequence u64 | freelist u64
-//!          | high water u64 | txid u64 | FNV-1a-64 of these 56 bytes    pages 0 and 1; the higher txid counts
-//! freelist `count` page ids u64; a count of ffff means that the first u64 is the count
-//! leaf     `count` times  flags u32 | pos u32 | key length u32 | value length u32,   then keys and values
-//! branch   `count` times  pos u32 | key length u32 | child page u64,                 then keys
-//!          pos counts from the first byte of its own element
-//! bucket   a leaf item with flag 1, value: root page u64 | sequence u64; root page 0: a leaf page's image follows
+//! page      id u64 | flags u16 | count u16 | overflow u32 | content
+//!           the content continues in `overflow` more pages, which have no header
+//! meta      magic u32 | version u32 | page_size u32 | flags u32 | root u64 | sequence u64
+//!           | freelist u64 | high water u64 | txid u64 | FNV-1a-64 of these 56 bytes
+//!           stored in pages 0 and 1; the copy with the higher txid is current
+//! freelist  `count` page IDs u64; if `count` is 0xffff, the first u64 is the real count
+//! leaf      `count` times  flags u32 | pos u32 | key length u32 | value length u32
+//!           followed by the keys and values
+//! branch    `count` times  pos u32 | key length u32 | child page u64
+//!           followed by the keys; `pos` is relative to the start of its own element
+//! bucket    a leaf item with flag 1 and the value  root page u64 | sequence u64
+//!           root page 0 marks an inline bucket, whose leaf page follows in the value
 //! ```
 //!
-//! What the writer emits, for any content exactly one image:
+//! The writer is deterministic and emits this layout:
 //!
 //! ```text
 //! | meta | meta | freelist, empty | pages of bucket 1 | pages of bucket 2 | ... | root leaf |
 //! ```
 //!
-//! Behind each meta the writer puts a seal, where bbolt has nothing and a bbolt that changes the image leaves zeros:
+//! After each meta struct the writer adds a file checksum. bbolt does not use those bytes, and
+//! zeroes them when it rewrites the meta page:
 //!
 //! ```text
-//! seal     magic u64 | CRC-32 of all pages from 2 on u32 | CRC-32 of these 12 bytes u32
+//! checksum  magic u64 | CRC-32 of all pages from 2 on u32 | CRC-32 of these 12 bytes u32
 //! ```
 
 mod check;
@@ -40,10 +46,11 @@ pub(super) use checksum::without_checksum;
 pub use read::{Bucket, Database, Item, Items};
 pub use write::{MemoryFile, Writer, Written};
 
-/// The page size that we write, and that etcd has on nearly all machines.
+/// The page size that Quorate writes, which is also etcd's on almost all machines.
 pub const PAGE_SIZE: usize = 4096;
 
-/// The longest key that bbolt takes; its format has room for longer ones, and it reads them.
+/// The maximum key length that bbolt accepts in a write. The format can hold longer keys, and bbolt
+/// can read them.
 pub const KEY_BYTES_MAX: usize = 32_768;
 
 const PAGE_HEADER_BYTES: usize = 16;
@@ -59,17 +66,19 @@ const FLAG_FREELIST: u16 = 0x10;
 /// Marks a leaf item as a bucket.
 const ITEM_BUCKET: u32 = 1;
 
-/// The transaction that every image of ours claims to come from. A constant, since images of equal content are equal;
-/// even, since it stands in page 0 then, and the next transaction of a bbolt that opens the image goes to page 1.
+/// The transaction ID in every file that Quorate writes. It is constant so that equal content gives
+/// identical files. It is even so that it belongs in page 0, and bbolt's next transaction goes to
+/// page 1.
 const TXID: u64 = 2;
 
-/// Pages 0 and 1 are meta pages; no tree lives there.
+/// The lowest page ID that is not a meta page.
 const FIRST_PAGE: u64 = 2;
 
-/// The freelist is not stored: etcd writes none, so that a commit costs less.
+/// The freelist page ID of a file that stores no freelist. etcd omits the freelist to make commits
+/// cheaper.
 const NO_FREELIST: u64 = u64::MAX;
 
-/// The two meta pages' content.
+/// The content of a bbolt meta page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Meta {
     page_size: u32,
@@ -77,9 +86,9 @@ struct Meta {
     root: u64,
     /// The freelist's page, or [`NO_FREELIST`].
     freelist: u64,
-    /// Pages in use, counted from page 0.
+    /// The high water mark: the number of pages in use, starting at page 0.
     high_water: u64,
-    /// The transaction that wrote it.
+    /// The ID of the transaction that wrote this meta page.
     txid: u64,
 }
 
@@ -101,7 +110,7 @@ impl Meta {
         bytes
     }
 
-    /// The meta in these bytes (without the page header), or why there is none.
+    /// Decodes and validates a meta page. `bytes` starts after the page header.
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         if bytes.len() < META_BYTES {
             return Err("too short for a meta page");

@@ -1,4 +1,4 @@
-//! One page of an image, with every access checked against the bytes that belong to it.
+//! Bounds-checked access to a single bbolt page.
 
 use std::ops::Range;
 
@@ -9,34 +9,34 @@ use super::{
 };
 use crate::checkpoint::DatabaseError;
 
-/// The little-endian number at `at`, which the caller has checked to be inside.
+/// Reads a little-endian `u16` at offset `at`. The caller must have checked the bounds.
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes(bytes[at..at + 2].try_into().expect("two bytes"))
 }
 
-/// The little-endian number at `at`, which the caller has checked to be inside.
+/// Reads a little-endian `u32` at offset `at`. The caller must have checked the bounds.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// The little-endian number at `at`, which the caller has checked to be inside.
+/// Reads a little-endian `u64` at offset `at`. The caller must have checked the bounds.
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Where in the image we are: what every complaint names.
+/// A location in a bbolt file, used in corruption errors.
 #[derive(Clone, Debug)]
 pub(super) struct PageLocation {
-    /// The page.
+    /// The page ID.
     pub(super) page: u64,
-    /// The byte of the image where the page (or the inline bucket in it) begins.
+    /// The file offset of the page, or of the inline bucket within it.
     pub(super) offset: u64,
-    /// The bucket's name, as far as it is known.
+    /// The name of the enclosing bucket, or empty if there is none.
     pub(super) bucket: Bytes,
 }
 
 impl PageLocation {
-    /// Damage at `at` bytes from here.
+    /// Returns a corruption error for the byte at offset `at` from this location.
     pub(super) fn damaged(&self, at: usize, problem: impl Into<String>) -> DatabaseError {
         DatabaseError::Damaged {
             page: self.page,
@@ -47,43 +47,39 @@ impl PageLocation {
     }
 }
 
-/// Whether a page holds items or children.
+/// The type of a B+tree page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageKind {
-    /// Items.
+    /// A page of key-value items.
     Leaf,
-    /// Children.
+    /// A page of child pointers.
     Branch,
 }
 
-/// A leaf or branch page with all bytes that belong to it.
+/// A leaf or branch page, including its overflow pages.
 #[derive(Clone, Debug)]
 pub(super) struct Page {
     bytes: Bytes,
-    /// Where it stands.
     pub(super) location: PageLocation,
-    /// Leaf or branch.
     pub(super) kind: PageKind,
-    /// Its elements, all of whose 16 bytes are inside the page.
+    /// The number of elements. All their 16-byte headers are known to be inside the page.
     pub(super) count: usize,
-    /// Pages that it takes beyond its first.
+    /// The number of overflow pages that follow the first page.
     pub(super) overflow: u64,
 }
 
 /// One element of a leaf page.
 pub(super) struct LeafElement {
-    /// 1 for a bucket.
+    /// 1 for a nested bucket, 0 for a key-value pair.
     pub(super) flags: u32,
-    /// The key.
     pub(super) key: Bytes,
-    /// The value.
     pub(super) value: Bytes,
-    /// Where the value begins in the image.
+    /// The file offset of the value.
     pub(super) value_offset: u64,
 }
 
 impl Page {
-    /// The tree page `id` of an image with `high_water` pages in use.
+    /// Opens tree page `id` in a file that has `high_water` pages in use.
     pub(super) fn open(
         file: &Bytes,
         page_size: usize,
@@ -100,7 +96,8 @@ impl Page {
                 ),
             ));
         }
-        let start = usize::try_from(id).expect("below the high water mark, which the image holds")
+        let start = usize::try_from(id)
+            .expect("the file contains every page below the high water mark")
             * page_size;
         let location = PageLocation {
             page: id,
@@ -124,11 +121,13 @@ impl Page {
                 ),
             ));
         }
-        let end = start + (usize::try_from(overflow).expect("inside the image") + 1) * page_size;
+        let end = start
+            + (usize::try_from(overflow).expect("the overflow pages are inside the file") + 1)
+                * page_size;
         Self::parse(file.slice(start..end), location, overflow)
     }
 
-    /// The leaf page inside the value of an inline bucket; `place` is where the value stands.
+    /// Opens the leaf page embedded in the `value` of an inline bucket, which is at `location`.
     pub(super) fn inline(value: &Bytes, location: &PageLocation) -> Result<Self, DatabaseError> {
         if value.len() < BUCKET_HEADER_BYTES + PAGE_HEADER_BYTES {
             return Err(location.damaged(
@@ -179,7 +178,7 @@ impl Page {
         })
     }
 
-    /// Element `index` of a leaf page.
+    /// Returns element `index` of a leaf page.
     pub(super) fn item(&self, index: usize) -> Result<LeafElement, DatabaseError> {
         let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
         let flags = u32_at(&self.bytes, at);
@@ -207,7 +206,7 @@ impl Page {
         })
     }
 
-    /// Element `index` of a branch page: the child's lowest key and its page.
+    /// Returns element `index` of a branch page: the child's lowest key and its page ID.
     pub(super) fn child(&self, index: usize) -> Result<(Bytes, u64), DatabaseError> {
         let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
         let key = self.content(
@@ -218,7 +217,8 @@ impl Page {
         Ok((self.key(at, key)?, u64_at(&self.bytes, at + 8)))
     }
 
-    /// The bytes of the element at `at` that begin `position` bytes from it.
+    /// Returns the bounds-checked byte range of an element's data. The element header is at offset
+    /// `at`, and `position` is relative to that header.
     fn content(
         &self,
         at: usize,
@@ -236,7 +236,8 @@ impl Page {
             );
             return Err(self.location.damaged(at, problem));
         }
-        let inside = |position: u64| usize::try_from(position).expect("inside the page");
+        let inside =
+            |position: u64| usize::try_from(position).expect("the range is inside the page");
         Ok(inside(start)..inside(end))
     }
 

@@ -1,8 +1,9 @@
-//! Reads any bbolt image without copying values and without trusting a byte of it.
+//! A zero-copy reader for untrusted bbolt files.
 //!
-//! Nothing here panics or runs for ever on hostile bytes: every access is bounded by its page, trees are at most
-//! [`DEPTH_MAX`] deep, only a root may be empty, and keys must rise over the whole walk. The last two make a page
-//! that is reached twice an error, so that a walk visits no more pages than the image has.
+//! Malicious input cannot cause a panic or an infinite loop. Every access is bounds-checked against
+//! its page, and trees are at most [`DEPTH_MAX`] levels deep. In addition, only a root page may be
+//! empty, and keys must increase across the whole traversal. These two rules make it an error to
+//! reach a page twice, so a traversal visits no more pages than the file has.
 
 use bytes::Bytes;
 
@@ -13,20 +14,20 @@ use super::{
 };
 use crate::checkpoint::DatabaseError;
 
-/// Two children a page would hold 2^40 leaves in a tree of this depth.
+/// The maximum tree depth. Even with only two children per page, it allows for 2^40 leaves.
 const DEPTH_MAX: usize = 40;
 
-/// The smallest and largest page sizes that bbolt looks for, as powers of two.
+/// The page sizes that bbolt probes for, as powers of two.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 10..=24;
 
-/// A whole image whose meta pages make sense.
+/// A complete bbolt file whose current meta page has been validated.
 #[derive(Clone, Debug)]
 pub struct Database {
     pub(super) bytes: Bytes,
     pub(super) meta: Meta,
 }
 
-/// One bucket of an image.
+/// A bucket in a bbolt file.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     database: Database,
@@ -37,32 +38,32 @@ pub struct Bucket {
 #[derive(Clone, Debug)]
 enum Root {
     Page(u64),
-    /// The bucket's whole value.
+    /// An inline bucket's whole value: the bucket header followed by a leaf page.
     Inline(Bytes),
 }
 
-/// What a bucket holds under a key.
+/// An entry in a bucket.
 #[derive(Clone, Debug)]
 pub enum Item {
-    /// A key and its value, both views into the image.
+    /// A key-value pair. Both are zero-copy slices of the file.
     Pair {
         /// The key.
         key: Bytes,
         /// The value.
         value: Bytes,
     },
-    /// A bucket in the bucket.
+    /// A nested bucket.
     Bucket(Bucket),
 }
 
-/// A bucket's items in key order; ends after the first error.
+/// An iterator over a bucket's items in key order. It stops after the first error.
 #[derive(Debug)]
 pub struct Items {
     database: Database,
     stack: Vec<Frame>,
-    /// The key of the last item: the next one is greater.
+    /// The key of the previous item, used to check that keys increase.
     last_key: Bytes,
-    /// Where the checker notes each page that the walk enters.
+    /// The pages visited so far. Tracked only during a consistency check.
     pub(super) visited: Option<PageSet>,
 }
 
@@ -70,14 +71,14 @@ pub struct Items {
 struct Frame {
     page: Page,
     next: usize,
-    /// All keys in the page are at least this; empty is no bound.
+    /// The inclusive lower bound for keys in this page. Empty means unbounded.
     lower: Bytes,
-    /// All keys in the page are below this; `None` is no bound.
+    /// The exclusive upper bound for keys in this page. `None` means unbounded.
     upper: Option<Bytes>,
 }
 
 impl Database {
-    /// Finds the current meta page and checks what it says against the image's length.
+    /// Selects the current meta page and validates it against the file's length.
     pub fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
         let meta = current_meta(&bytes)?;
         let location = PageLocation {
@@ -107,17 +108,18 @@ impl Database {
         Ok(Self { bytes, meta })
     }
 
-    /// The bytes of a page.
+    /// Returns the page size in bytes.
     pub fn page_size(&self) -> u32 {
         self.meta.page_size
     }
 
-    /// The bytes in use: the image may be followed by preallocated space.
+    /// Returns the number of bytes in use, which excludes preallocated space at the end of the
+    /// file.
     pub fn length(&self) -> u64 {
         self.meta.high_water * u64::from(self.meta.page_size)
     }
 
-    /// The root bucket, whose items are the top-level buckets.
+    /// Returns the root bucket, whose items are the top-level buckets.
     pub fn root(&self) -> Bucket {
         let location = PageLocation {
             page: self.meta.root,
@@ -131,7 +133,7 @@ impl Database {
         }
     }
 
-    /// The top-level bucket with this name.
+    /// Returns the top-level bucket called `name`, if it exists.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, DatabaseError> {
         for item in self.root().items()? {
             match item? {
@@ -143,7 +145,7 @@ impl Database {
     }
 }
 
-/// The valid meta with the highest transaction, as bbolt chooses it.
+/// Returns the valid meta page with the highest transaction ID, as bbolt does.
 fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
     let location = PageLocation {
         page: 0,
@@ -151,7 +153,8 @@ fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
         bucket: Bytes::new(),
     };
     let first = meta_at(bytes, 0);
-    // Without the first meta the page size is unknown: the second stands at one of a few places.
+    // If the first meta page is invalid, the page size is unknown, so probe for the second meta
+    // page at each possible size.
     let size = match &first {
         Ok(meta) => Some(meta.page_size as usize),
         Err(_) => PAGE_SIZES.map(|power| 1 << power).find(
@@ -195,22 +198,27 @@ fn meta_at(bytes: &Bytes, page: usize) -> Result<Meta, &'static str> {
 }
 
 impl Bucket {
-    /// Its name; empty for the root bucket.
+    /// Returns the bucket's name, which is empty for the root bucket.
     pub fn name(&self) -> &[u8] {
         &self.location.bucket
     }
 
-    /// Its items in key order.
+    /// Returns an iterator over the bucket's items in key order.
     pub fn items(&self) -> Result<Items, DatabaseError> {
         self.items_with_tracking(None)
     }
 
-    /// The value under a key, found without a look at other leaves.
+    /// Looks up `key` by descending the B+tree, reading only one leaf.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
         let mut items = self.items()?;
         loop {
-            let page = &items.stack.last().expect("a page was entered").page;
-            // The last element that is not above the key, or else the first.
+            let page = &items
+                .stack
+                .last()
+                .expect("the stack holds at least the root page")
+                .page;
+            // Binary search for the last element that is at most `key`, defaulting to the first
+            // element.
             let (mut low, mut high) = (0, page.count);
             while high - low > 1 {
                 let middle = low.midpoint(high);
@@ -232,7 +240,7 @@ impl Bucket {
         }
     }
 
-    /// Its items, noting each page that is entered.
+    /// Returns an iterator over the bucket's items that records each page it enters in `visited`.
     pub(super) fn items_with_tracking(
         &self,
         visited: Option<PageSet>,
@@ -258,7 +266,7 @@ impl Bucket {
         Ok(items)
     }
 
-    /// Damage that concerns the bucket as a whole.
+    /// Returns a corruption error for the bucket as a whole.
     pub(crate) fn damaged(&self, problem: String) -> DatabaseError {
         self.location.damaged(0, problem)
     }
@@ -327,9 +335,9 @@ impl Items {
         }
     }
 
-    /// Item `index` of the leaf on top of the stack.
+    /// Returns item `index` of the leaf page on top of the stack.
     fn item(&mut self, index: usize) -> Result<Item, DatabaseError> {
-        let frame = self.stack.last().expect("the caller looked at it");
+        let frame = self.stack.last().expect("a leaf page is on the stack");
         let element = frame.page.item(index)?;
         frame.check_key(index, &element.key)?;
         if element.key <= self.last_key {
@@ -355,9 +363,9 @@ impl Items {
         .map(Item::Bucket)
     }
 
-    /// Enters child `index` of the branch on top of the stack.
+    /// Pushes child `index` of the branch page that is on top of the stack.
     fn descend(&mut self, index: usize) -> Result<(), DatabaseError> {
-        let frame = self.stack.last().expect("the caller looked at it");
+        let frame = self.stack.last().expect("a branch page is on the stack");
         let location = frame.page.location.clone();
         let (lower, child) = frame.page.child(index)?;
         frame.check_key(index, &lower)?;

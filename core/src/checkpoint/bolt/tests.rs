@@ -1,3 +1,5 @@
+//! Round-trip and corruption tests for the bbolt writer, reader and checker.
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -7,7 +9,8 @@ use super::checksum::without_checksum;
 use super::*;
 use crate::checkpoint::DatabaseError;
 
-/// A 16 KiB image in etcd's layout, made byte by byte from the format's description; bbolt and etcd accept it.
+/// A 16 KiB database in etcd's layout, built byte by byte from the format description. Both bbolt
+/// and etcd accept it.
 const MINIMAL: &[u8] = include_bytes!("../../../tests/data/etcd-formats-min.db");
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -51,7 +54,7 @@ fn check(bytes: &[u8]) -> Result<Pages, DatabaseError> {
     Database::open(Bytes::copy_from_slice(bytes))?.check()
 }
 
-/// Puts right checksums on both meta pages of an image that was tampered with.
+/// Recomputes the checksums of both meta pages after a test has modified them.
 fn fix_meta_checksums(bytes: &mut [u8]) {
     for page in [0, PAGE_SIZE] {
         let meta = &mut bytes[page + PAGE_HEADER_BYTES..page + PAGE_HEADER_BYTES + META_BYTES];
@@ -60,13 +63,13 @@ fn fix_meta_checksums(bytes: &mut [u8]) {
     }
 }
 
-/// Reads everything that a reader of these bytes can reach, whatever it is.
+/// Runs the reader and the checker on possibly corrupt bytes, and returns whether the check passed.
 fn read_and_check(bytes: &[u8]) -> bool {
     let read = read(bytes).is_ok();
     let checked = check(bytes).is_ok();
     assert!(
         read || !checked,
-        "the checker passes what the reader refuses"
+        "the checker accepted a file that the reader rejects"
     );
     checked
 }
@@ -103,7 +106,7 @@ fn minimal_file_is_reproduced_byte_for_byte() {
     assert!(without_checksum(&bytes) == MINIMAL);
     assert_eq!(
         written.hash, 0xd9c6_3770,
-        "what `etcdutl snapshot status` prints for this image"
+        "the hash matches `etcdutl snapshot status`"
     );
 }
 
@@ -203,11 +206,11 @@ fn keys_over_the_bbolt_limit_round_trip() {
     let database = Database::open(file.0.into()).unwrap();
     database.check().unwrap();
     let Some(Ok(Item::Bucket(bucket))) = database.root().items().unwrap().next() else {
-        panic!("there is a bucket");
+        panic!("expected a bucket");
     };
     let read = bucket.items().unwrap().map(|item| match item.unwrap() {
         Item::Pair { key, .. } => key.to_vec(),
-        Item::Bucket(_) => panic!("no bucket"),
+        Item::Bucket(_) => panic!("unexpected nested bucket"),
     });
     assert!(read.eq(lengths.map(key)));
 }
@@ -280,14 +283,11 @@ fn trailing_preallocated_space_is_ignored() {
     );
 }
 
-/// The place of the first branch page that is not above another branch.
+/// Returns the file offset of the first branch page, whose children are leaves.
 fn branch_page(bytes: &[u8]) -> usize {
     let is_branch =
         |page: &&[u8]| page::u64_at(page, 0) >= 2 && page::u16_at(page, 8) == FLAG_BRANCH;
-    let page = bytes
-        .chunks(PAGE_SIZE)
-        .find(is_branch)
-        .expect("a tree of two levels");
+    let page = bytes.chunks(PAGE_SIZE).find(is_branch).unwrap();
     usize::try_from(page::u64_at(page, 0)).unwrap() * PAGE_SIZE
 }
 
@@ -347,12 +347,12 @@ fn leaked_page_is_detected() {
             .contains("neither reachable nor free")
     );
 
-    // The freelist may name it.
+    // The extra page is valid once the freelist contains it.
     bytes[2 * PAGE_SIZE + 10] = 1;
     bytes[2 * PAGE_SIZE + PAGE_HEADER_BYTES] = 4;
     assert_eq!(check(&bytes).unwrap().free, 1);
 
-    // Or there is no freelist, and page 2 is free too.
+    // Without a stored freelist, both the extra page and page 2 count as free.
     for page in [0, PAGE_SIZE] {
         bytes[page + PAGE_HEADER_BYTES + 32..][..8].fill(0xff);
     }
@@ -375,7 +375,7 @@ fn leaked_page_is_detected() {
 
 #[test]
 fn other_page_sizes_are_read() {
-    // The minimal image again, with pages of 16 KiB.
+    // Rebuild the minimal database with 16 KiB pages.
     let size = 16_384;
     let mut bytes = vec![0; 4 * size];
     for page in 0..4 {
@@ -393,7 +393,7 @@ fn other_page_sizes_are_read() {
     assert_eq!(
         read(&bytes).unwrap(),
         read(MINIMAL).unwrap(),
-        "found by the second meta page"
+        "the reader falls back to the second meta page"
     );
 }
 

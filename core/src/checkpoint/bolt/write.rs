@@ -1,8 +1,9 @@
-//! Writes a dense image in one pass, in key order, in bounded memory.
+//! A bulk loader that builds a bbolt file bottom-up from sorted keys, in one pass and in bounded
+//! memory.
 //!
-//! Only the page being filled on each level of a tree is in memory, plus [`BUFFER_BYTES`] of finished pages (and
-//! a page run for items larger than a page). The meta pages are written last: until then the file starts with
-//! zeros, which no reader takes for an image.
+//! Memory holds only the page being filled on each tree level, [`BUFFER_BYTES`] of finished pages,
+//! and the overflow pages of an oversized item. The meta pages are written last, so an incomplete
+//! file starts with zeros and no reader accepts it.
 
 use bytes::Bytes;
 
@@ -13,45 +14,45 @@ use super::{
 use super::{PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
 use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
 
-/// Finished pages are handed to the disk in writes of about this size.
+/// The approximate size of each write of finished pages.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Pages are filled to 90 %, as etcd fills the `key` bucket, so that its later changes in place do not split
-/// every page at once.
+/// Pages are filled to 90%, like etcd's `key` bucket, so that later in-place updates by etcd do not
+/// split every page at once.
 const FILL_BYTES: usize = PAGE_SIZE * 9 / 10;
 
-/// bbolt puts a small bucket into its parent's page when it takes at most this.
+/// The maximum size of a bucket that bbolt stores inline in its parent's page.
 const INLINE_BYTES_MAX: usize = PAGE_SIZE / 4;
 
-/// Page 2; the content follows it.
+/// The page ID of the empty freelist. The tree pages follow it.
 const FREELIST_PAGE: u64 = 2;
 
-/// Writes an image: buckets in name order, in each its pairs in key order.
+/// Writes a bbolt file. Buckets must be added in name order, and their pairs in key order.
 #[derive(Debug)]
 pub struct Writer<F> {
     pages: PageWriter<F>,
     root: Tree,
-    /// The bucket that is being written.
+    /// The name and tree of the bucket that is being written.
     bucket: Option<(Vec<u8>, Tree)>,
     hash: u32,
     pairs: u64,
 }
 
-/// What was written.
+/// A summary of a finished bbolt file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The image's length.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// CRC-32C over each bucket's name, keys and values: what `etcdutl snapshot status` shows.
+    /// The CRC-32C of each bucket's name, keys and values, as shown by `etcdutl snapshot status`.
     pub hash: u32,
-    /// Key-value pairs in all buckets.
+    /// The number of key-value pairs in all buckets.
     pub pairs: u64,
 }
 
 impl<F: DiskFile> Writer<F> {
-    /// Begins an image in an empty file.
+    /// Starts a database in `file`, which must be empty.
     pub fn new(file: F) -> Result<Self, DiskError> {
-        assert_eq!(file.length(), 0, "an image goes into an empty file");
+        assert_eq!(file.length(), 0, "the output file must be empty");
         let mut pages = PageWriter {
             file,
             buffer: Vec::new(),
@@ -69,7 +70,7 @@ impl<F: DiskFile> Writer<F> {
         })
     }
 
-    /// Ends the bucket before, and begins one whose name is greater.
+    /// Finishes the current bucket and starts a new one. `name` must sort after the previous name.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), DiskError> {
         check_key(name)?;
         self.end_bucket()?;
@@ -78,16 +79,19 @@ impl<F: DiskFile> Writer<F> {
         Ok(())
     }
 
-    /// Adds a pair to the bucket; its key is greater than the one before.
+    /// Adds a pair to the current bucket. `key` must sort after the previous key.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), DiskError> {
         check_key(key)?;
-        let (_, tree) = self.bucket.as_mut().expect("pairs belong to a bucket");
+        let (_, tree) = self
+            .bucket
+            .as_mut()
+            .expect("a bucket must be started before the first put");
         self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
         self.pairs += 1;
         tree.put(&mut self.pages, 0, key, value)
     }
 
-    /// Ends the image and hands the file back, not yet synced.
+    /// Writes the remaining pages and the meta pages, and returns the file without syncing it.
     pub fn finish(mut self) -> Result<(F, Written), DiskError> {
         self.end_bucket()?;
         let root = self.root.finish(&mut self.pages)?;
@@ -114,9 +118,11 @@ impl<F: DiskFile> Writer<F> {
     }
 }
 
-/// Keys come from requests (user and role names), so that a key which the format cannot hold is an error of the
-/// world and not of the program. Longer ones than [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX) it can hold: they may be in
-/// the log since before they were refused, and must not keep a member from writing any image.
+/// Rejects an empty key with an error rather than a panic, because some keys (user and role names)
+/// come from requests.
+///
+/// Keys longer than [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX) are allowed. The format can hold them,
+/// and an older WAL may contain some, which must not prevent every later checkpoint.
 fn check_key(key: &[u8]) -> Result<(), DiskError> {
     if key.is_empty() {
         return Err(DiskError {
@@ -129,11 +135,11 @@ fn check_key(key: &[u8]) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// One bucket's tree, built from its leaves up.
+/// The B+tree of one bucket, built bottom-up.
 #[derive(Debug)]
 struct Tree {
     leaf: Node,
-    /// The branch being filled on each level above the leaves.
+    /// The branch page being filled on each level above the leaves.
     branches: Vec<Node>,
 }
 
@@ -157,7 +163,8 @@ impl Tree {
         value: &[u8],
     ) -> Result<(), DiskError> {
         assert!(self.leaf.last_key() < key, "keys come in order");
-        // Two items at least, so that a value a little over half a page does not waste the other half.
+        // Keep at least two items per leaf, so that values slightly larger than half a page do not
+        // waste the other half.
         if self.leaf.elements.len() >= 2 && !self.leaf.fits(key.len() + value.len()) {
             let page = pages.append(&self.leaf)?;
             let first = self.leaf.first_key().to_vec();
@@ -181,7 +188,7 @@ impl Tree {
         }
         let branch = &mut self.branches[level];
         if branch.elements.len() >= 3 && !branch.fits(key.len()) {
-            // The last child moves on, so that no branch ends up with a single one.
+            // Move the last child to the next branch page, so that no branch has only one child.
             let (moved_key, moved_page) = branch.pop();
             let full = pages.append(branch)?;
             let first = branch.first_key().to_vec();
@@ -194,7 +201,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Writes what is left, and gives the root's page.
+    /// Writes the partially filled pages and returns the root's page ID.
     fn finish<F: DiskFile>(mut self, pages: &mut PageWriter<F>) -> Result<u64, DiskError> {
         let mut page = pages.append(&self.leaf)?;
         let mut first = self.leaf.first_key().to_vec();
@@ -210,20 +217,20 @@ impl Tree {
     }
 }
 
-/// A page in the making.
+/// A page that is being filled.
 #[derive(Debug)]
 struct Node {
     flags: u16,
     elements: Vec<Element>,
-    /// Keys and values, one after the other.
+    /// The concatenated keys and values.
     content: Vec<u8>,
-    /// The last key of the page before; empty when there is none.
+    /// The last key of the previous page on this level, or empty if there is none.
     previous_key: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Element {
-    /// A leaf item's flags; a branch's child page.
+    /// The item flags in a leaf page, or the child's page ID in a branch page.
     flags_or_child: u64,
     key_length: usize,
     value_length: usize,
@@ -253,7 +260,7 @@ impl Node {
             .map_or(&[], |element| &self.content[..element.key_length])
     }
 
-    /// The last key written to this level of the tree; empty when there is none.
+    /// Returns the last key added to this level of the tree, or an empty slice if there is none.
     fn last_key(&self) -> &[u8] {
         let Some(last) = self.elements.last() else {
             return &self.previous_key;
@@ -272,9 +279,9 @@ impl Node {
         self.content.extend_from_slice(value);
     }
 
-    /// Takes a branch's last child away.
+    /// Removes the last child of a branch page, and returns its key and page ID.
     fn pop(&mut self) -> (Vec<u8>, u64) {
-        let last = self.elements.pop().expect("the caller counted");
+        let last = self.elements.pop().expect("the branch page is not empty");
         let key = self.content.split_off(self.content.len() - last.key_length);
         (key, last.flags_or_child)
     }
@@ -283,13 +290,14 @@ impl Node {
         self.previous_key = self.last_key().to_vec();
         self.elements.clear();
         self.content.clear();
-        // One huge value must not hold its memory until the end.
+        // Free the capacity that a very large value may have allocated.
         self.content.shrink_to(BUFFER_BYTES);
     }
 
-    /// Appends the page's bytes, without the padding at its end.
+    /// Appends the encoded page to `out`, without trailing padding.
     fn encode(&self, id: u64, overflow: u32, out: &mut Vec<u8>) {
-        let count = u16::try_from(self.elements.len()).expect("elements of 16 bytes in one page");
+        let count =
+            u16::try_from(self.elements.len()).expect("a page has fewer than 65536 elements");
         out.extend_from_slice(&id.to_le_bytes());
         out.extend_from_slice(&self.flags.to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
@@ -303,7 +311,7 @@ impl Node {
                 length((self.elements.len() - index) * ELEMENT_BYTES + content_at).to_le_bytes();
             let key_length = length(element.key_length).to_le_bytes();
             if self.flags == FLAG_LEAF {
-                let flags = u32::try_from(element.flags_or_child).expect("pushed as a u32");
+                let flags = u32::try_from(element.flags_or_child).expect("leaf flags fit in a u32");
                 let value_length = length(element.value_length).to_le_bytes();
                 for field in [flags.to_le_bytes(), position, key_length, value_length] {
                     out.extend_from_slice(&field);
@@ -319,17 +327,17 @@ impl Node {
     }
 }
 
-/// Hands out page numbers and writes pages in their order.
+/// Allocates page IDs and writes pages sequentially through a buffer.
 #[derive(Debug)]
 struct PageWriter<F> {
     file: F,
-    /// Finished pages that the file does not have yet.
+    /// Finished pages that have not been written to the file yet.
     buffer: Vec<u8>,
-    /// The first page in the buffer.
+    /// The ID of the first page in `buffer`.
     buffer_page: u64,
-    /// The next free page.
+    /// The next page ID to allocate.
     next_page: u64,
-    /// CRC-32C of all pages that the file has.
+    /// The running CRC-32 of all pages written to the file so far.
     sum: crc32fast::Hasher,
 }
 
@@ -388,7 +396,7 @@ impl<F: DiskFile> PageWriter<F> {
     }
 }
 
-/// A file that is a buffer: for images that are sent or tested rather than stored.
+/// An in-memory [`DiskFile`], for databases that are sent or tested rather than stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryFile(pub Vec<u8>);
 
@@ -406,7 +414,7 @@ impl DiskFile for MemoryFile {
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let start = usize::try_from(offset).expect("a buffer's offsets fit");
+        let start = usize::try_from(offset).expect("the offset fits in usize");
         let end = start + bytes.len();
         if self.0.len() < end {
             self.0.resize(end, 0);
@@ -416,8 +424,10 @@ impl DiskFile for MemoryFile {
     }
 
     fn truncate(&mut self, length: u64) -> Result<(), DiskError> {
-        self.0
-            .resize(usize::try_from(length).expect("a buffer's offsets fit"), 0);
+        self.0.resize(
+            usize::try_from(length).expect("the length fits in usize"),
+            0,
+        );
         Ok(())
     }
 

@@ -1,14 +1,15 @@
-//! An image that goes to another member, or came from one: stored beside the present one, then put in its place.
+//! Snapshot transfer files: stores a received snapshot next to the current checkpoint, then
+//! installs it with an atomic rename. Also opens the checkpoint for sending.
 //!
 //! ```text
-//! member/snap/tmp.<n>                       while it comes in
-//! member/snap/<index>.<n>.snap.db           whole and durable; each arrival has a name of its own
-//! member/snap/db                            installed; the log's snapshot record comes after it
+//! member/snap/tmp.<n>               while the snapshot is being received
+//! member/snap/<index>.<n>.snap.db   complete and durable; `<n>` is unique per transfer
+//! member/snap/db                    installed; the WAL's snapshot record is written afterward
 //! ```
 //!
-//! A crash leaves the old image or the new one, whole, and the log in front of the record: an image that is ahead of
-//! its log is a state that recovery knows, since every checkpoint passes through it. Files that were not installed by
-//! then are removed at the next start.
+//! A crash leaves either the old or the new `db` file intact, possibly without its WAL snapshot
+//! record. Recovery handles a `db` file that is ahead of the WAL, because every local checkpoint
+//! passes through the same state. Snapshots that were not installed are removed at the next start.
 
 use bytes::Bytes;
 
@@ -22,12 +23,12 @@ use crate::disk::{
 use crate::museum::{self, Bug};
 use crate::types::{Index, Term};
 
-/// What unfinished arrivals begin with; etcd's begin so, too.
+/// The file name prefix of a partially received snapshot, as in etcd.
 const UNFINISHED_PREFIX: &str = "tmp";
-/// What arrivals that were not installed end with; etcd's as well.
+/// The file name suffix of a snapshot that is received but not yet installed, as in etcd.
 const RECEIVED_SUFFIX: &str = ".snap.db";
 
-/// A received image, whole and durable, under a name of its own.
+/// A received snapshot that is complete, durable and ready to install.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Install {
     index: Index,
@@ -37,7 +38,7 @@ pub struct Install {
 }
 
 impl Install {
-    /// The image at `path`, which holds `contents`.
+    /// Prepares to install the snapshot file at `path`, whose decoded state is `contents`.
     pub(crate) fn new(path: String, contents: &Contents) -> Self {
         Self {
             index: contents.consistent_index,
@@ -47,12 +48,12 @@ impl Install {
         }
     }
 
-    /// The applied index of the image.
+    /// Returns the snapshot's applied index.
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// Puts it in the place of the present image, durably.
+    /// Durably replaces the current checkpoint with this snapshot.
     pub fn commit<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
         if museum::strikes(Bug::LogBeforeImage) {
             return disk.rename(&self.path, DATABASE);
@@ -62,26 +63,26 @@ impl Install {
         })
     }
 
-    /// Removes it.
+    /// Deletes the snapshot file without installing it.
     pub fn discard<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
         remove_if_exists(disk, &self.path)
     }
 }
 
-/// An image that is coming in.
+/// Writes an incoming snapshot to a temporary file.
 #[derive(Debug)]
 pub struct SnapshotFileWriter<D: Disk> {
     disk: D,
     file: D::File,
-    /// Where it is written.
     temporary_path: String,
-    /// Where it goes when it is whole.
+    /// The path that the file is renamed to once it is complete.
     final_path: String,
     length: u64,
 }
 
 impl<D: Disk> SnapshotFileWriter<D> {
-    /// Begins to store an image for this index. No two arrivals of a process have the same number.
+    /// Creates the temporary file for a snapshot at `index`. `number` must be unique within the
+    /// process.
     pub fn begin(mut disk: D, index: Index, number: u64) -> Result<Self, DiskError> {
         let is_shared = museum::strikes(Bug::SnapshotsShareFile);
         let (index, number) = if is_shared {
@@ -103,19 +104,19 @@ impl<D: Disk> SnapshotFileWriter<D> {
         })
     }
 
-    /// Adds what came.
+    /// Appends received bytes to the file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
         self.file.write_at(self.length, bytes)?;
         self.length += bytes.len() as u64;
         Ok(())
     }
 
-    /// How much has come.
+    /// Returns the number of bytes received so far.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Makes it durable. Answers where it lies, and its content.
+    /// Syncs and renames the file, and returns its final path and its content.
     pub fn finish(mut self) -> Result<(String, Content), DiskError> {
         let content = remove_on_error(&mut self.disk, &self.temporary_path, |disk| {
             self.file.sync()?;
@@ -130,14 +131,15 @@ impl<D: Disk> SnapshotFileWriter<D> {
         Ok((self.final_path, content))
     }
 
-    /// Removes what came.
+    /// Deletes the partially received file.
     pub fn abandon(mut self) -> Result<(), DiskError> {
         drop(self.file);
         remove_if_exists(&mut self.disk, &self.temporary_path)
     }
 }
 
-/// What is sent to a follower: the present image, and the membership in etcd's old form, which belongs into the message.
+/// Returns the data to send to a follower: the current checkpoint, and the membership in etcd's v2
+/// store format for the Raft snapshot message.
 pub fn open_snapshot<D: Disk>(
     disk: &mut D,
     index: Index,
@@ -145,19 +147,23 @@ pub fn open_snapshot<D: Disk>(
 ) -> Result<(Bytes, Bytes), DiskError> {
     let database = disk.open(DATABASE)?.read()?;
     let snap = format!("{DIRECTORY}/{:016x}-{:016x}.snap", term.0, index.0);
-    // Without it only an etcd that is older than 3.7 could not go on.
+    // A missing or corrupt `.snap` file is tolerated: only etcd older than 3.7 needs the
+    // membership.
     let membership = disk.open(&snap).and_then(|file| file.read());
     let membership = membership.ok().and_then(|file| snap::membership(&file));
     Ok((database, membership.unwrap_or_default()))
 }
 
-/// Removes a received image of which nothing else is known than where it lies.
+/// Deletes the received snapshot at `path`, for callers that have no [`Install`] for it.
 pub fn remove_received<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskError> {
     remove_if_exists(disk, path)
 }
 
-/// What a member does with its directory before it reads the image: the log begins after `begin`. Installs what etcd
-/// had received and noted in its log, but not yet put in place; removes what is left of other arrivals.
+/// Cleans up the snapshot directory at startup, before the checkpoint is loaded. `wal_start` is the
+/// index of the WAL's last snapshot record.
+///
+/// Installs a snapshot that etcd received and recorded in its WAL but did not rename to `db`.
+/// Removes all other received snapshots and temporary files.
 pub fn recover_snapshots<D: Disk>(
     disk: &mut D,
     wal_start: Index,
@@ -176,24 +182,24 @@ pub fn recover_snapshots<D: Disk>(
     Ok(())
 }
 
-/// Whether nothing has arrived that could still take the place of the present image.
+/// Whether the directory holds no received snapshot that could still replace the checkpoint.
 pub fn has_no_pending_snapshot<D: Disk>(disk: &D) -> Result<bool, DiskError> {
     let names = disk.list(DIRECTORY)?;
     Ok(!names.iter().any(|name| is_received_snapshot(name)))
 }
 
-/// Why the directory cannot be settled.
+/// An error from [`recover_snapshots`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotRecoveryError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The present image is damaged.
+    /// The current `db` file cannot be loaded.
     #[error("snap/db: {0}")]
     Image(#[from] DatabaseError),
 }
 
-/// The applied index of the present image; 0 if there is none.
+/// Returns the applied index of the current checkpoint, or 0 if there is none.
 fn checkpoint_index<D: Disk>(disk: &mut D) -> Result<Index, SnapshotRecoveryError> {
     match disk.open(DATABASE) {
         Ok(file) => {

@@ -1,41 +1,43 @@
+//! Tests for receiving, installing and sending snapshots, including under power loss.
+
 use super::*;
 use crate::checkpoint::bolt::MemoryFile;
 use crate::checkpoint::crash_disk::{CrashDisk, LOSSES, contents};
 use crate::checkpoint::{load, write_database};
 
 fn snapshot_bytes(index: u64) -> Vec<u8> {
-    let (file, _) = write_database(MemoryFile::default(), &contents(index), std::iter::empty())
-        .expect("memory takes everything");
+    let (file, _) =
+        write_database(MemoryFile::default(), &contents(index), std::iter::empty()).unwrap();
     file.0
 }
 
-/// A disk with an installed image, all of it durable.
+/// Returns a disk with a durably installed snapshot at `index`.
 fn disk_with(index: u64) -> CrashDisk {
     let disk = CrashDisk::default();
-    receive(&disk, index).expect("there is power");
+    receive(&disk, index).unwrap();
     disk
 }
 
-/// What a member does when a snapshot comes and raft takes it.
+/// Receives and installs a snapshot at `index`, as a follower does when Raft accepts it.
 fn receive(disk: &CrashDisk, index: u64) -> Result<(), DiskError> {
     let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
     for part in snapshot_bytes(index).chunks(1000) {
         writer.write(part)?;
     }
     let (path, content) = writer.finish()?;
-    let loaded = load(content.bytes().clone()).expect("it is whole");
+    let loaded = load(content.bytes().clone()).unwrap();
     Install::new(path, &loaded.contents).commit(&mut disk.clone())
 }
 
 fn installed_index(disk: &CrashDisk) -> u64 {
-    let content = disk.content(DATABASE).expect("an image");
-    let loaded = load(content).expect("what has the name is whole");
+    let content = disk.content(DATABASE).unwrap();
+    let loaded = load(content).unwrap();
     loaded.contents.consistent_index.0
 }
 
-/// What is left of arrivals.
+/// Returns the names of snapshot files that are partial or not installed.
 fn leftovers(disk: &CrashDisk) -> Vec<String> {
-    let names = disk.list(DIRECTORY).expect("lists");
+    let names = disk.list(DIRECTORY).unwrap();
     let is_transfer_file =
         |name: &String| name.starts_with(UNFINISHED_PREFIX) || name.ends_with(RECEIVED_SUFFIX);
     names.into_iter().filter(is_transfer_file).collect()
@@ -50,7 +52,7 @@ fn install_is_atomic_under_power_loss() {
         let crashed = receive(&disk, 300).is_err();
         for loss in LOSSES {
             let mut disk = disk.after_power_loss(loss);
-            recover_snapshots(&mut disk, Index(10)).expect("there is power again");
+            recover_snapshots(&mut disk, Index(10)).unwrap();
             let index = installed_index(&disk);
             assert!(
                 index == 300 || (crashed && index == 10),
@@ -63,7 +65,7 @@ fn install_is_atomic_under_power_loss() {
             }) += 1;
             let stray = leftovers(&disk);
             assert!(stray.is_empty(), "step {operations}, {loss:?}: {stray:?}");
-            receive(&disk, 301).expect("the next one goes through");
+            receive(&disk, 301).unwrap();
             assert_eq!(installed_index(&disk), 301);
         }
         if !crashed {
@@ -72,7 +74,7 @@ fn install_is_atomic_under_power_loss() {
     }
     assert!(
         old_count > 20 && new_count > 10,
-        "{old_count} old and {new_count} new images"
+        "{old_count} old and {new_count} new checkpoints"
     );
 }
 
@@ -92,7 +94,7 @@ fn abandoned_and_discarded_snapshots_are_removed() {
     let install = Install::new(path, &load(content.bytes().clone()).unwrap().contents);
     assert_eq!(install.index(), Index(20));
     install.discard(&mut disk.clone()).unwrap();
-    install.discard(&mut disk.clone()).expect("twice is once");
+    install.discard(&mut disk.clone()).unwrap();
     assert!(leftovers(&disk).is_empty());
     assert_eq!(installed_index(&disk), 10);
 }
@@ -106,7 +108,8 @@ fn concurrent_snapshots_do_not_interfere() {
         let (path, content) = writer.finish().unwrap();
         Install::new(path, &load(content.bytes().clone()).unwrap().contents)
     };
-    // The first waits to be installed when the second comes, is not wanted, and comes again.
+    // While the first snapshot awaits installation, a second one is received, discarded and
+    // received again.
     let first = received(20, 1);
     received(30, 2).discard(&mut disk.clone()).unwrap();
     let second = received(30, 3);

@@ -1,12 +1,13 @@
-//! One checkpoint on its way to the disk.
+//! Writes a checkpoint crash-safely: write to a temporary file, fsync, then rename atomically.
 //!
 //! ```text
-//! remove stale files | write and sync db.tmp and the .snap | rename each in turn, sync directory
+//! remove stale files | write and sync db.tmp and the .snap | rename each, sync the directory
 //! ```
 //!
-//! A power loss between any two steps leaves the old image or the new one, whole. The `.snap` comes after its image
-//! and before the log's snapshot record (which the node writes when it hears that the job is done), so that every
-//! record has its files; files without a record are ignored.
+//! A power loss between any two steps leaves either the old or the new checkpoint intact. The
+//! `.snap` file is renamed after the `db` file, and the node writes the WAL's snapshot record only
+//! after the job completes. Every snapshot record therefore has its files. Files without a record
+//! are ignored.
 
 use super::bolt::Written;
 use super::schema::{self, Contents};
@@ -16,59 +17,63 @@ use crate::museum::{self, Bug};
 use crate::mvcc::{Pin, Row, View};
 use crate::types::{Index, Revision};
 
-/// Where the files of a checkpoint are.
+/// The directory of the checkpoint files, relative to the data directory.
 pub const DIRECTORY: &str = "member/snap";
 
-/// Where that directory has its name, which must be durable, too.
+/// The parent of [`DIRECTORY`], which must be synced to make that directory durable.
 pub(super) const PARENT: &str = "member";
 
-/// The image.
+/// The path of the current checkpoint.
 pub const DATABASE: &str = "member/snap/db";
 
 const DATABASE_TEMPORARY: &str = "member/snap/db.tmp";
 
 const SNAP_TEMPORARY: &str = "member/snap/db.tmp.membership";
 
-/// How many `.snap` files stay: etcd's `--max-snapshots`.
+/// The number of `.snap` files to retain, like etcd's `--max-snapshots`.
 const SNAPS_KEPT: usize = 5;
 
-/// Rows taken from the store at a time: it is locked meanwhile.
+/// The number of rows read from the store per lock acquisition.
 const BATCH_ROWS: usize = 1024;
 
-/// Everything that a checkpoint needs, pinned at one applied index.
+/// A checkpoint to be written: all state, pinned at one applied index.
 #[derive(Debug)]
 pub struct Job {
     contents: Contents,
-    /// Keeps the rows of the index readable while writes go on. Until the job is dropped no compaction removes rows.
+    /// Keeps the checkpoint's rows readable while writes continue. Compaction removes no rows until
+    /// the job is dropped.
     pin: Pin,
 }
 
-/// A checkpoint that is on the disk.
+/// A summary of a durably written checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointDone {
-    /// Its applied index.
+    /// The checkpoint's applied index.
     pub index: Index,
-    /// The image's length.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// CRC-32C over the image's buckets, keys and values, as `etcdutl snapshot status` shows it: equal on all
-    /// members at an index.
+    /// The CRC-32C of all buckets, keys and values, as shown by `etcdutl snapshot status`. It is
+    /// the same on all members at the same index.
     pub hash: u32,
 }
 
-/// Why there is no new checkpoint. The old one is still there, and whole.
+/// The reason why a checkpoint failed. The previous checkpoint remains intact.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The store was replaced while its rows were read; the next checkpoint will be of the new one.
+    /// A snapshot replaced the store while its rows were being read. The next checkpoint covers the
+    /// new store.
     #[error("the store was replaced by a snapshot from the leader")]
     Superseded,
 }
 
 impl Job {
-    /// A checkpoint of `contents` and of the rows that `view` shows now. For members to write equal images no
-    /// compaction may be under way, since how far it has come is not the same on all of them.
+    /// Creates a checkpoint job for `contents` and the rows that are currently in `view`.
+    ///
+    /// Members write identical files only if no compaction is in progress, because compaction
+    /// advances at a different pace on each member.
     pub fn new(contents: Contents, view: &View) -> Self {
         Self {
             contents,
@@ -76,22 +81,22 @@ impl Job {
         }
     }
 
-    /// The applied index that it is a checkpoint of.
+    /// Returns the checkpoint's applied index.
     pub fn index(&self) -> Index {
         self.contents.consistent_index
     }
 
-    /// The store's revision in it.
+    /// Returns the store revision of the checkpoint.
     pub fn revision(&self) -> Revision {
         self.pin.revision
     }
 
-    /// Writes it, durably, in place of the one before.
+    /// Writes the checkpoint and durably replaces the previous one.
     pub fn write<D: Disk>(&self, disk: &mut D) -> Result<CheckpointDone, CheckpointError> {
         write_checkpoint(disk, &self.contents, self.rows())
     }
 
-    /// Writes its image into an empty file, and hands that back, not yet synced.
+    /// Writes the checkpoint into an empty file, and returns the file without syncing it.
     pub(super) fn write_database<F: DiskFile>(
         &self,
         file: F,
@@ -99,19 +104,19 @@ impl Job {
         schema::write(file, &self.contents, self.rows())
     }
 
-    /// Everything in it but the rows.
+    /// Returns all state except the MVCC rows.
     pub(crate) fn contents(&self) -> &Contents {
         &self.contents
     }
 
-    /// Its rows, oldest first.
+    /// Returns the pinned MVCC rows, oldest first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<Row, CheckpointError>> {
         rows(|from| self.pin.stored_history(from, BATCH_ROWS))
     }
 }
 
-/// Rows asked for in slices that begin at a revision, and opened one by one; `None` says that the store is no longer the
-/// same.
+/// Iterates over rows in batches, converting each to a [`Row`] on demand. `fetch_batch` returns the
+/// rows from a `(main, sub)` revision on, or `None` if the store has been replaced.
 fn rows<R: Into<Row>>(
     mut fetch_batch: impl FnMut((i64, i64)) -> Option<Vec<R>>,
 ) -> impl Iterator<Item = Result<Row, CheckpointError>> {
@@ -130,7 +135,7 @@ fn rows<R: Into<Row>>(
     })
 }
 
-/// The whole protocol, for any source of rows.
+/// Writes a checkpoint of `contents` and `rows`, and durably replaces the previous one.
 pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
     disk: &mut D,
     contents: &Contents,
@@ -181,7 +186,7 @@ pub(super) fn replace_database<D: Disk>(
 
 fn remove_old_snaps<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
     let names = disk.list(DIRECTORY)?;
-    // Sorted by term, then index.
+    // The listing is sorted by name, which orders `.snap` files by term and then by index.
     let snaps: Vec<_> = names
         .iter()
         .filter(|name| snap::is_file_name(name))

@@ -1,3 +1,5 @@
+//! Tests that checkpoints are crash-safe and isolated from concurrent writes.
+
 use bytes::Bytes;
 
 use super::*;
@@ -26,9 +28,10 @@ fn write(disk: &CrashDisk, index: u64) -> Result<CheckpointDone, CheckpointError
     write_checkpoint(&mut disk.clone(), &contents(index), rows)
 }
 
-/// The index of the image, all of whose rows are there; `None` without an image.
+/// Asserts that the checkpoint is complete and returns its index, or `None` if there is no
+/// checkpoint.
 fn verified_index(disk: &CrashDisk) -> Option<u64> {
-    let loaded = load(disk.content(DATABASE)?).expect("what has the name is whole");
+    let loaded = load(disk.content(DATABASE)?).unwrap();
     let index = loaded.contents.consistent_index.0;
     assert_eq!(loaded.contents, contents(index));
     let rows: Vec<_> = loaded.rows.collect::<Result<_, _>>().unwrap();
@@ -67,7 +70,7 @@ fn power_loss_leaves_an_intact_checkpoint_and_no_premature_snap_file() {
         let crashed = write(&disk, 300).is_err();
         for loss in LOSSES {
             let disk = disk.after_power_loss(loss);
-            let index = verified_index(&disk).expect("the first image is durable");
+            let index = verified_index(&disk).unwrap();
             assert!(index == 300 || crashed, "step {operations}, {loss:?}");
             if let Some(file) = disk.content(&snap_path(300)) {
                 assert_eq!(
@@ -76,7 +79,7 @@ fn power_loss_leaves_an_intact_checkpoint_and_no_premature_snap_file() {
                     "step {operations}, {loss:?}"
                 );
             }
-            // The next start goes on from there, and nothing half-written stays.
+            // After the crash, the next checkpoint succeeds and removes all temporary files.
             write(&disk, 301).unwrap();
             assert_eq!(verified_index(&disk), Some(301));
             let names = disk.list(DIRECTORY).unwrap();

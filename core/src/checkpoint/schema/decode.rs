@@ -1,4 +1,4 @@
-//! From an image to [`Contents`] and rows.
+//! Decodes a bbolt database into [`Contents`] and MVCC rows.
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,7 +17,7 @@ use crate::checkpoint::{DatabaseError, version};
 use crate::mvcc::Row;
 use crate::types::{Index, MemberId, Revision, Term};
 
-/// The keys' history of an image, oldest first, read as it is asked for.
+/// A lazy iterator over the MVCC history in a `db` file, oldest row first.
 #[derive(Debug)]
 pub struct Rows {
     items: Option<Items>,
@@ -40,13 +40,13 @@ impl Iterator for Rows {
     }
 }
 
-/// Everything but the rows, which are still to be read.
+/// Decodes the [`Contents`], and returns them with a lazy iterator over the MVCC rows.
 pub(in crate::checkpoint) fn read(database: &Database) -> Result<(Contents, Rows), DatabaseError> {
     read_buckets(database, |_| true)
 }
 
-/// Only the members, the versions and the Raft position, which are small whatever the size of the
-/// data.
+/// Decodes only the members, the versions and the Raft position, whose size does not depend on the
+/// amount of data.
 pub(in crate::checkpoint) fn read_membership(
     database: &Database,
 ) -> Result<Contents, DatabaseError> {
@@ -66,7 +66,7 @@ fn read_buckets(
     let mut contents = Contents::default();
     let mut rows = Rows { items: None };
     for item in database.root().items()? {
-        // A bucket that we do not know is none of etcd's up to 3.7; etcd itself would not look at it.
+        // Skip anything but the buckets that etcd defines up to 3.7. etcd ignores the rest too.
         let Item::Bucket(bucket) = item? else {
             continue;
         };
@@ -138,7 +138,7 @@ fn read_auth(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseErr
     for pair in pairs(BUCKET, bucket)? {
         let (key, value) = pair?;
         match &key[..] {
-            // etcd takes all but a single 01 for off.
+            // etcd treats any value other than the single byte 0x01 as disabled.
             name::AUTH_ENABLED => contents.auth.enabled = Some(value[..] == [1]),
             name::AUTH_REVISION => contents.auth.revision = number(BUCKET, &key, &value)?,
             _ => {}
@@ -160,7 +160,7 @@ fn read_cluster(bucket: &Bucket, contents: &mut Contents) -> Result<(), Database
     Ok(())
 }
 
-/// A pair of the `key` bucket.
+/// Decodes a key-value pair of the `key` bucket into an MVCC row.
 pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, DatabaseError> {
     let tombstone = key.len() == 18;
     let is_valid = (key.len() == 17 || tombstone)
@@ -214,7 +214,8 @@ fn id(bucket: &'static str, key: &[u8]) -> Result<MemberId, DatabaseError> {
     Ok(MemberId(id))
 }
 
-/// All pairs of a bucket as messages of their values; each must say its own name.
+/// Decodes every value in a bucket as a protobuf message, and checks that the message's `name`
+/// equals its key.
 fn messages<M: Fields>(
     bucket_name: &'static str,
     bucket: &Bucket,
@@ -227,7 +228,8 @@ fn messages<M: Fields>(
     })
 }
 
-/// A record under another's name could not be written back, and would hide that other one.
+/// Checks that a record is stored under its own name. Otherwise it could not be written back under
+/// the same key, and would shadow the record that owns the name.
 fn check_key_matches(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), DatabaseError> {
     if key != name {
         let problem = format!(
@@ -268,7 +270,7 @@ fn nested_bucket_error(name: &'static str, inner: &Bucket) -> DatabaseError {
 }
 
 fn message<M: Fields>(bucket: &'static str, key: &[u8], bytes: &Bytes) -> Result<M, DatabaseError> {
-    // A copy: what is kept of it must not keep the whole image.
+    // Copy the bytes, so that the decoded message does not keep the whole file in memory.
     decode(Bytes::copy_from_slice(bytes))
         .map_err(|error| DatabaseError::record(bucket, key, error.to_string()))
 }

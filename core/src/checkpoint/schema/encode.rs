@@ -1,4 +1,5 @@
-//! From [`Contents`] and rows to an image. Equal contents give equal bytes, in whatever order their lists are.
+//! Encodes [`Contents`] and MVCC rows as a bbolt database. The output is deterministic and does not
+//! depend on the order of the lists in `Contents`.
 
 use prost::Message;
 
@@ -10,10 +11,11 @@ use crate::museum::{self, Bug};
 use crate::mvcc::Row;
 use crate::types::Revision;
 
-/// A bucket's key and value.
+/// An encoded key and value.
 type Pair = (Vec<u8>, Vec<u8>);
 
-/// Writes the image of `contents` and `rows` (ascending) into an empty file, and hands it back, not yet synced.
+/// Writes `contents` and `rows` as a bbolt database into an empty file, and returns the file
+/// without syncing it. The rows must be in ascending revision order.
 pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
     file: F,
     contents: &Contents,
@@ -101,7 +103,7 @@ fn cluster_pairs(contents: &Contents) -> Vec<Pair> {
 fn meta_pairs(contents: &Contents) -> Vec<Pair> {
     let mut pairs = Vec::new();
     let mut put = |name: &[u8], value: Vec<u8>| pairs.push((name.to_vec(), value));
-    // etcd never writes a zero here: absent means that nothing was applied.
+    // etcd never writes a zero index: a missing key means that no entry has been applied.
     if contents.consistent_index.0 != 0 {
         let index = contents.consistent_index.0 + u64::from(museum::strikes(Bug::IndexBeforeRows))
             - u64::from(museum::strikes(Bug::RowsBeforeIndex));
@@ -132,7 +134,7 @@ fn compact_value(revision: Revision) -> Vec<u8> {
     revision_bytes(revision.0, 0).to_vec()
 }
 
-/// The row's key, and how many bytes of it count.
+/// Returns a buffer with the row's encoded revision key, and the key's length.
 fn row_key(row: &Row) -> ([u8; 18], usize) {
     let mut key = [TOMBSTONE; 18];
     key[..17].copy_from_slice(&revision_bytes(row.main, row.sub));
@@ -146,7 +148,7 @@ pub(super) fn revision_bytes(main: i64, sub: i64) -> [u8; 17] {
     bytes
 }
 
-/// Ids in keys are hexadecimal without leading zeros.
+/// Formats a member ID as a bucket key: hexadecimal, without leading zeros.
 pub(super) fn hex(id: u64) -> Vec<u8> {
     format!("{id:x}").into_bytes()
 }

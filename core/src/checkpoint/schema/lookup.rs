@@ -1,4 +1,4 @@
-//! Single rows of an image, by their revision.
+//! Point lookups of MVCC rows in a checkpoint, by revision.
 
 use bytes::Bytes;
 
@@ -8,10 +8,11 @@ use crate::checkpoint::DatabaseError;
 use crate::checkpoint::bolt::{Bucket, Database};
 use crate::types::Index;
 
-/// An image that is not read as a whole, and so not checked: what is found is to be compared with something.
+/// A checkpoint opened for point lookups. Its checksum is not verified, so the caller must validate
+/// each result.
 #[derive(Debug)]
 pub(crate) struct Lookup {
-    /// The applied index that it is an image of.
+    /// The checkpoint's applied index.
     pub(crate) index: Index,
     rows: Option<Bucket>,
 }
@@ -25,7 +26,8 @@ impl Lookup {
         })
     }
 
-    /// The encoded `KeyValue` that was put at this revision, unless it is compacted or the way to it is damaged.
+    /// Returns the encoded `KeyValue` that was put at revision `(main, sub)`. Returns `None` if
+    /// there is no such row (it may be compacted), or if a page on the lookup path is corrupt.
     pub(crate) fn get_put(&self, main: i64, sub: i64) -> Option<Bytes> {
         let found = self.rows.as_ref()?.get(&revision_bytes(main, sub));
         found.ok().flatten()

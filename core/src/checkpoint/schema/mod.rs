@@ -1,23 +1,24 @@
-//! What etcd keeps in its database beside the keys' history, and where.
+//! etcd's backend schema: the buckets, keys and value encodings in the `db` file.
 //!
-//! This module owns the buckets, their keys and the forms of their values; it never decides anything from them.
+//! This module only encodes and decodes. It never acts on the values.
 //!
 //! ```text
 //! alarm            AlarmMember message -> ""
-//! auth             authEnabled -> 01 | 00, once it was ever enabled;  authRevision -> u64
+//! auth             authEnabled -> 01 | 00, absent if never enabled;  authRevision -> u64
 //! authRoles        name -> Role message
 //! authUsers        name -> User message
-//! cluster          clusterVersion -> "3.7.0";  downgrade -> JSON, once there was one
+//! cluster          clusterVersion -> "3.7.0";  downgrade -> JSON, absent if never set
 //! key              main i64, '_', sub i64 [, 't' for a tombstone] -> KeyValue message
-//! lease            id i64 -> Lease message
-//! members          id in hex -> JSON
-//! members_removed  id in hex -> "removed"
-//! meta             consistent_index -> u64;  term -> u64;  confState -> JSON;  storageVersion -> "3.7.0";
+//! lease            ID i64 -> Lease message
+//! members          ID in hex -> JSON
+//! members_removed  ID in hex -> "removed"
+//! meta             consistent_index -> u64;  term -> u64;  confState -> JSON;
+//!                  storageVersion -> "3.7.0";
 //!                  scheduledCompactRev, finishedCompactRev -> main i64, '_', sub i64
 //! ```
 //!
-//! Numbers are big-endian here, so that keys sort by number. A key that etcd has not written at that point of its
-//! life is not written by us either.
+//! Integers are big-endian, so that keys sort numerically. Quorate omits any key that etcd would
+//! not have written in the same state.
 
 mod decode;
 mod encode;
@@ -38,50 +39,52 @@ pub(crate) use lookup::Lookup;
 use super::json::{null_is_empty, to_go_json};
 use crate::types::{Index, MemberId, Revision, Term};
 
-/// The auth revision of a store on which nothing was ever changed.
+/// The initial auth revision, before any user or role has changed.
 pub const AUTH_REVISION_FIRST: u64 = 1;
 
-/// Everything in an image but the keys' history.
+/// All state in a `db` file except the MVCC history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Contents {
-    /// The last applied entry; 0 for none.
+    /// The index of the last applied entry, or 0 if there is none.
     pub consistent_index: Index,
-    /// That entry's term; 0 when unknown.
+    /// The term of the last applied entry, or 0 if unknown.
     pub term: Term,
-    /// The voters and learners, ascending; empty when no membership was applied yet.
+    /// The voter and learner IDs in ascending order. Empty until a membership change is applied.
     pub conf_state: ConfState,
-    /// The storage schema, `3.7.0`; an image of etcd 3.5 has none.
+    /// The storage schema version, such as `3.7.0`. Files from etcd 3.5 have none.
     pub storage_version: Option<String>,
-    /// The last compaction asked for.
+    /// The revision of the last requested compaction.
     pub scheduled_compact: Option<Revision>,
-    /// The last compaction whose rows are gone.
+    /// The revision of the last compaction that finished removing rows.
     pub finished_compact: Option<Revision>,
-    /// The leases, by id as unsigned number when read.
+    /// The leases. After decoding, they are sorted by ID as an unsigned integer.
     pub leases: Vec<Lease>,
     /// The active alarms.
     pub alarms: Vec<AlarmMember>,
     /// Users and roles.
     pub auth: AuthContents,
-    /// The cluster version, `3.7.0`; `None` until the first leader has set it.
+    /// The cluster version, such as `3.7.0`. `None` until the first leader sets it.
     pub cluster_version: Option<String>,
-    /// The state of a downgrade; `None` when there never was one.
+    /// The downgrade state, or `None` if it has never been set.
     pub downgrade: Option<Downgrade>,
-    /// The members.
+    /// The current cluster members.
     pub members: Vec<MemberRecord>,
-    /// Ids that were members once.
+    /// The IDs of removed members.
     pub members_removed: Vec<MemberId>,
 }
 
-/// The auth store.
+/// The persistent state of the auth store.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AuthContents {
-    /// Whether auth is on; `None` when it was never switched, which differs from off in the image only.
+    /// Whether auth is enabled. `None` means never set, which behaves like `false` but is omitted
+    /// from the file.
     pub enabled: Option<bool>,
-    /// Grows with each change of users and roles; [`AUTH_REVISION_FIRST`] at first.
+    /// The auth revision, which increases with each change to users or roles. It starts at
+    /// [`AUTH_REVISION_FIRST`].
     pub revision: u64,
-    /// The users, by name when read.
+    /// The users. After decoding, they are sorted by name.
     pub users: Vec<User>,
-    /// The roles, by name when read.
+    /// The roles. After decoding, they are sorted by name.
     pub roles: Vec<Role>,
 }
 
@@ -96,40 +99,41 @@ impl Default for AuthContents {
     }
 }
 
-/// How far a downgrade of the cluster has come.
+/// The state of a cluster downgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Downgrade {
-    /// The version to go to; empty when none is under way.
+    /// The version to downgrade to. Empty if no downgrade is in progress.
     #[serde(rename = "target-version", default)]
     pub target_version: String,
-    /// Whether a downgrade is under way.
+    /// Whether a downgrade is in progress.
     #[serde(default)]
     pub enabled: bool,
 }
 
-/// A member of the cluster. Its JSON is also the context of the conf change that adds it.
+/// A cluster member. Its JSON encoding is also the context of the `ConfChange` that adds the
+/// member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "MemberJson", into = "MemberJson")]
 pub struct MemberRecord {
-    /// The member's id.
+    /// The member ID.
     pub id: MemberId,
-    /// Where other members reach it.
+    /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
-    /// Its name; empty until it has published itself.
+    /// The member's name. Empty until the member publishes its attributes.
     pub name: String,
-    /// Where clients reach it; empty until it has published itself.
+    /// The URLs at which clients reach the member. Empty until the member publishes its attributes.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
 }
 
 impl MemberRecord {
-    /// The JSON that etcd writes, in its field order.
+    /// Encodes the member as JSON, with etcd's field order.
     pub fn to_json(&self) -> Vec<u8> {
         to_go_json(self)
     }
 
-    /// The member in this JSON; fields that are not known are skipped.
+    /// Decodes a member from JSON, ignoring unknown fields.
     pub fn from_json(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }
@@ -268,7 +272,7 @@ fn is_false(flag: &bool) -> bool {
 }
 
 mod bucket {
-    //! The buckets' names, in the order in which they stand.
+    //! Bucket names, in sort order.
 
     pub(super) const ALARM: &str = "alarm";
     pub(super) const AUTH: &str = "auth";
@@ -283,7 +287,7 @@ mod bucket {
 }
 
 mod name {
-    //! The keys with fixed names.
+    //! Fixed key names in the `auth`, `cluster` and `meta` buckets.
 
     pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
     pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
@@ -297,10 +301,10 @@ mod name {
     pub(super) const TERM: &[u8] = b"term";
 }
 
-/// Stands between the two numbers of a revision.
+/// The byte between the main and sub parts of an encoded revision.
 const REVISION_SEPARATOR: u8 = b'_';
 
-/// Ends the key of a tombstone.
+/// The suffix that marks a revision key as a tombstone.
 const TOMBSTONE: u8 = b't';
 
 #[cfg(test)]

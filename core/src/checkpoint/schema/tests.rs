@@ -1,3 +1,5 @@
+//! Round-trip and validation tests for etcd's backend schema.
+
 use bytes::Bytes;
 use expect_test::expect;
 use proptest::prelude::*;
@@ -103,7 +105,7 @@ fn some_rows() -> Vec<Row> {
         tombstone,
         key_value: Bytes::from_static(key_value),
     };
-    // The last one is what `etcdutl snapshot restore --bump-revision` writes.
+    // The last row is the placeholder that `etcdutl snapshot restore --bump-revision` writes.
     vec![
         row(2, 0, false, b"\x0a\x03foo"),
         row(3, 0, true, b"\x0a\x03foo"),
@@ -282,7 +284,7 @@ fn unsupported_versions_are_rejected_with_etcd_messages() {
     }
 }
 
-/// An image of one bucket with one pair.
+/// Returns a database that has one bucket with one key-value pair.
 fn single_pair_database(bucket: &str, key: &[u8], value: &[u8]) -> Bytes {
     let mut writer = crate::checkpoint::bolt::Writer::new(MemoryFile::default()).unwrap();
     writer.bucket(bucket.as_bytes()).unwrap();
@@ -397,7 +399,7 @@ proptest! {
     #[test]
     fn arbitrary_contents_round_trip(contents in contents()) {
         let (mut read, rows) = reload(database_bytes(&contents, &[])).unwrap();
-        // Members stand in the order of their hexadecimal names.
+        // Decoded members are ordered by their hexadecimal keys, not numerically.
         read.members.sort_by_key(|member| member.id);
         read.members_removed.sort_unstable();
         prop_assert_eq!(read, contents);
@@ -408,7 +410,7 @@ proptest! {
     fn corrupt_contents_never_panic(at in 0..16_384_usize, junk in any::<u8>()) {
         let mut bytes = MINIMAL.to_vec();
         bytes[at] = junk;
-        // Whatever comes of it, it comes.
+        // Success and failure are both acceptable, as long as decoding does not panic or hang.
         drop(reload(bytes.into()));
     }
 }

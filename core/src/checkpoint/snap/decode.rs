@@ -38,7 +38,8 @@ struct Namespaces {
     keys: Option<Keys>,
 }
 
-/// Read one level deep only: clients can nest directories beyond the parser's recursion limit.
+/// The v2 client keyspace. It is decoded only one level deep, because clients can nest directories
+/// beyond the JSON parser's recursion limit.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Keys {
@@ -54,7 +55,7 @@ struct Node {
 }
 
 impl V2Contents {
-    /// Parses the JSON of a v2 store. Returns `None` if it is not one.
+    /// Parses the JSON of a v2 store. Returns `None` if `json` is not a valid v2 store.
     pub(crate) fn decode(json: &[u8]) -> Option<Self> {
         let store: Store = serde_json::from_slice(json).ok()?;
         let Namespaces { cluster, keys } = store.root.children;

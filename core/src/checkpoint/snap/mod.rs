@@ -1,10 +1,10 @@
-//! The `.snap` file: the membership at a checkpoint, in the form of etcd's old v2 store.
+//! The `.snap` file: the membership at a checkpoint, encoded as etcd's legacy v2 store.
 //!
-//! etcd 3.7 writes it and does not read it when it starts; its log dump, and etcd 3.6, do. What is left out here
-//! (watch history, statistics) a reader makes up afresh.
+//! etcd 3.7 writes this file but does not read it at startup. `etcd-dump-logs` and etcd 3.6 do read
+//! it. Quorate omits the v2 watch history and statistics, which readers reinitialize.
 //!
 //! ```text
-//! snappb.Snapshot { crc: CRC-32C of data, data: raftpb.Snapshot { metadata, data: JSON of the tree } }
+//! snappb.Snapshot { crc: CRC-32C of data, data: raftpb.Snapshot { metadata, data: JSON tree } }
 //!
 //! /0/members/<id>/raftAttributes    {"peerURLs":[..],"isLearner":true}
 //! /0/members/<id>/attributes        {"name":"..","clientURLs":[..]}, once published
@@ -27,17 +27,18 @@ use super::json::{null_is_empty, to_go_json};
 use super::schema::{Contents, MemberRecord};
 use crate::types::{Index, Term};
 
-/// `<term>-<index>.snap`, hexadecimal; note that the log's files name the index last as well, but no term.
+/// Returns the file name for `contents`: `<term>-<index>.snap`, in hexadecimal. WAL segment names
+/// look similar, but start with a sequence number instead of a term.
 pub fn file_name(contents: &Contents) -> String {
     name(contents.term, contents.consistent_index)
 }
 
-/// The name of the file for the snapshot at this term and index.
+/// Returns the name of the `.snap` file for `term` and `index`.
 pub(crate) fn name(term: Term, index: Index) -> String {
     format!("{:016x}-{:016x}.snap", term.0, index.0)
 }
 
-/// Whether [`file_name`] makes such a name.
+/// Whether `name` has the format that [`file_name`] produces.
 pub fn is_file_name(name: &str) -> bool {
     let numbers = name
         .strip_suffix(".snap")
@@ -47,7 +48,7 @@ pub fn is_file_name(name: &str) -> bool {
     numbers.is_some_and(|(term, index)| is_number(term) && is_number(index))
 }
 
-/// The whole content of the file.
+/// Encodes the complete `.snap` file for `contents`.
 pub fn encode(contents: &Contents) -> Vec<u8> {
     let json = Bytes::from(to_go_json(&v2_store(contents)));
     let (index, term) = (contents.consistent_index.0, contents.term.0);
@@ -59,12 +60,13 @@ pub fn encode(contents: &Contents) -> Vec<u8> {
     ))
 }
 
-/// The membership in such a file, as a snapshot to an etcd carries it; `None` for a file that is not sound.
+/// Extracts the v2 store JSON from a `.snap` file, for use in a Raft snapshot message to etcd.
+/// Returns `None` if the file is corrupt.
 pub fn membership(file: &Bytes) -> Option<Bytes> {
     snapshot(file)?.data
 }
 
-/// The Raft snapshot in such a file; `None` if the file is damaged.
+/// Decodes the Raft snapshot in a `.snap` file. Returns `None` if the file is corrupt.
 pub(crate) fn snapshot(file: &Bytes) -> Option<raftpb::Snapshot> {
     let snappb::Snapshot { crc, data } = decode(file.clone()).ok()?;
     if crc32c::crc32c(&data) != crc {
@@ -95,7 +97,7 @@ struct Node {
     modified_index: u64,
     expire_time: &'static str,
     value: String,
-    /// `null` for a file.
+    /// The entries of a directory. `None` (JSON `null`) marks a leaf key.
     children: Option<BTreeMap<String, Node>>,
 }
 
@@ -170,7 +172,7 @@ fn v2_store(contents: &Contents) -> V2Store {
 }
 
 impl V2Store {
-    /// Makes a file and the directories on the way to it.
+    /// Creates a leaf key at `path`, along with any missing parent directories.
     fn create(&mut self, path: &[&str], value: Vec<u8>) {
         self.current_index += 1;
         let mut node = &mut self.root;
@@ -178,7 +180,7 @@ impl V2Store {
             node = node.child(part, self.current_index);
         }
         node.children = None;
-        node.value = String::from_utf8(value).expect("JSON and versions are text");
+        node.value = String::from_utf8(value).expect("JSON and version strings are UTF-8");
     }
 }
 
@@ -194,14 +196,17 @@ impl Node {
         }
     }
 
-    /// The child of that name, made a directory at `index` if it is not there.
+    /// Returns the child called `name`. If it is missing, creates it as a directory at `index`.
     fn child(&mut self, name: &str, index: u64) -> &mut Self {
         let path = if self.path == "/" {
             format!("/{name}")
         } else {
             format!("{}/{name}", self.path)
         };
-        let children = self.children.as_mut().expect("files have no children");
+        let children = self
+            .children
+            .as_mut()
+            .expect("the parent node is a directory");
         children
             .entry(name.to_owned())
             .or_insert_with(|| Self::directory(path, index))

@@ -1,3 +1,5 @@
+//! Tests that `.snap` files match etcd's names and encoding.
+
 use expect_test::expect;
 use quorate_proto::raftpb::ConfState;
 
@@ -85,7 +87,7 @@ fn membership_is_encoded_as_a_v2_store_tree() {
     assert_eq!(tree["CurrentVersion"], 2);
 }
 
-/// A line for each node: path, and the value of files.
+/// Formats a v2 store tree with one line per node: its path, and its value if it is a leaf.
 fn lines(node: &serde_json::Value) -> String {
     let mut text = String::new();
     if let Some(children) = node["Children"].as_object() {

@@ -1,12 +1,12 @@
-//! The URLs of members, read as etcd reads them.
+//! Parsing and formatting of member URLs, compatible with Go's `net/url` as etcd uses it.
 //!
-//! A URL that stands in the members' list is parsed by every etcd member when it starts, and one that Go's parser
-//! refuses ends them all. So this module takes and refuses what Go takes and refuses, and prints a URL as Go prints it:
-//! the ids of members are made of these texts. It never resolves a name and never opens anything.
+//! Every etcd member parses all URLs in the member list at startup, and exits if Go's parser
+//! rejects one. This module therefore accepts the same URLs as Go. It also formats them as Go does,
+//! because member IDs are hashes of that text. It never resolves names or opens connections.
 //!
 //! ```text
-//!   http://  user:word@  10.0.0.1:2380  ?query  #fragment      https alike, without a path
-//!   unix://  user:word@  host:1  /path  ?query  #fragment      unixs alike; host and path are the socket's name
+//!   http://  user:password@  10.0.0.1:2380  ?query  #fragment   also https; no path
+//!   unix://  user:password@  host:1  /path  ?query  #fragment   also unixs; socket = host + path
 //! ```
 
 use std::fmt;
@@ -14,10 +14,10 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::escape::{Part, canonical, escape, unescape};
 
-/// How one speaks to a URL.
+/// The transport that a URL selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scheme {
-    /// TCP in plain text.
+    /// Plaintext TCP.
     Http,
     /// TCP with TLS.
     Https,
@@ -30,7 +30,7 @@ pub enum Scheme {
 impl Scheme {
     const ALL: [Self; 4] = [Self::Http, Self::Https, Self::Unix, Self::Unixs];
 
-    /// As written in a URL.
+    /// Returns the scheme as written in a URL.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -45,30 +45,30 @@ impl Scheme {
         matches!(self, Self::Https | Self::Unixs)
     }
 
-    /// Whether it is a Unix socket.
+    /// Whether the transport is a Unix socket.
     pub fn is_unix(self) -> bool {
         matches!(self, Self::Unix | Self::Unixs)
     }
 }
 
-/// One address of a member.
+/// A client or peer URL of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Url {
-    /// How one speaks to it.
+    /// The transport.
     pub scheme: Scheme,
-    /// Name or IP address, an IPv6 address without its brackets; for Unix sockets the path of the socket.
+    /// The host name or IP address (IPv6 without brackets), or the path of a Unix socket.
     pub host: String,
-    /// 0 for Unix sockets, and where a URL names none.
+    /// The port, or 0 for a Unix socket or an empty port.
     pub port: u16,
-    /// As Go prints it.
+    /// The URL as Go formats it.
     text: String,
 }
 
 impl Url {
-    /// Reads one URL.
+    /// Parses one URL.
     ///
     /// # Errors
-    /// With etcd's message when it is not one that a member can have.
+    /// Returns etcd's error message if `text` is not a valid member URL.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let (locator, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -90,7 +90,7 @@ impl Url {
             if !parts.path.is_empty() {
                 return Err(format!("URL must not contain a path: {text}"));
             }
-            // Go takes it, but no host can be reached there.
+            // Go accepts a port above 65535, but nothing could connect to it, so reject it.
             let number = if port.is_empty() { Ok(0) } else { port.parse() };
             let number = number.map_err(|_| {
                 parse_error(format!("invalid port {:?} after host", format!(":{port}")))
@@ -110,7 +110,7 @@ impl Url {
         })
     }
 
-    /// The URL of a host and a port.
+    /// Builds a URL from a scheme, host and port.
     pub fn at(scheme: Scheme, host: &str, port: u16) -> Self {
         let printed = escape(host.as_bytes(), Part::Host);
         let authority = if host.contains(':') {
@@ -126,10 +126,10 @@ impl Url {
         }
     }
 
-    /// Reads comma-separated URLs; the result is sorted and holds each once.
+    /// Parses comma-separated URLs, and returns them sorted and deduplicated.
     ///
     /// # Errors
-    /// With etcd's message for the first bad one.
+    /// Returns etcd's error message for the first invalid URL.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         let mut urls = text
             .split(',')
@@ -140,7 +140,7 @@ impl Url {
         Ok(urls)
     }
 
-    /// `host:port` as one dials or binds it, or the path of the Unix socket.
+    /// Returns the address to dial or bind: `host:port`, or the path of a Unix socket.
     pub fn address(&self) -> String {
         match (self.scheme.is_unix(), self.host.contains(':')) {
             (true, _) => self.host.clone(),
@@ -161,7 +161,7 @@ impl fmt::Display for Url {
     }
 }
 
-/// The URLs as texts, for messages and for the wire.
+/// Formats each URL as a string.
 pub fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }
@@ -171,22 +171,22 @@ pub fn sort(urls: &mut [Url]) {
     urls.sort_by_cached_key(Url::to_string);
 }
 
-/// A URL without its fragment, taken apart.
+/// The components of a URL, excluding its fragment.
 #[derive(Debug, Default)]
 struct Parts<'a> {
-    /// In small letters.
+    /// The scheme in lowercase.
     scheme: String,
-    /// What stands for host and path in a URL such as `mailto:me`.
+    /// The opaque part of a URL without a leading slash, such as `me` in `mailto:me`.
     opaque: &'a str,
-    /// Whether there is a `//`.
+    /// Whether `//` follows the scheme.
     has_authority: bool,
-    /// User and password as they are printed, with the `@`.
+    /// The formatted userinfo, including the `@`.
     user: String,
-    /// Host and port, without escapes.
+    /// The percent-decoded host and port.
     host: Vec<u8>,
-    /// As written.
+    /// The path, still percent-encoded.
     path: &'a str,
-    /// As written, with the `?`.
+    /// The raw query, including the `?`.
     query: &'a str,
 }
 
@@ -224,16 +224,18 @@ impl<'a> Parts<'a> {
         Ok(parts)
     }
 
-    /// Where a Unix socket is.
+    /// Returns the path of the Unix socket.
     fn socket(&self) -> String {
         let mut name = self.host.clone();
-        name.extend(unescape(self.path, Part::Path).expect("it was read before"));
+        name.extend(
+            unescape(self.path, Part::Path).expect("the path was validated during parsing"),
+        );
         name.extend_from_slice(self.opaque.as_bytes());
         String::from_utf8(name)
             .unwrap_or_else(|name| escape(name.as_bytes(), Part::Path).into_owned())
     }
 
-    /// Both, without brackets, if there is a colon between them.
+    /// Returns the host (without brackets) and port, or `None` unless the form is `host:port`.
     fn host_and_port(&self) -> Option<(String, String)> {
         let colon = self.host.iter().rposition(|byte| *byte == b':')?;
         let (host, port) = (&self.host[..colon], &self.host[colon + 1..]);
@@ -247,9 +249,9 @@ impl<'a> Parts<'a> {
         Some((host, String::from_utf8_lossy(port).into_owned()))
     }
 
-    /// As Go prints it.
+    /// Formats the URL as Go does.
     fn text(&self) -> String {
-        let path = canonical(self.path, Part::Path).expect("it was read before");
+        let path = canonical(self.path, Part::Path).expect("the path was validated during parsing");
         let host = escape(&self.host, Part::Host);
         let is_empty = host.is_empty() && path.is_empty() && self.user.is_empty();
         let slashes = if self.has_authority && !is_empty {
@@ -268,7 +270,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// The scheme, which may be missing, and what follows it.
+/// Splits `text` into its scheme, which is empty if absent, and the remainder.
 fn split_scheme(text: &str) -> Result<(&str, &str), String> {
     let is_scheme_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
     match text.split_once(':') {
@@ -283,7 +285,7 @@ fn split_scheme(text: &str) -> Result<(&str, &str), String> {
     }
 }
 
-/// User and password, as they are printed.
+/// Validates `user:password` and returns it normalized, with a trailing `@`.
 fn parse_userinfo(text: &str) -> Result<String, String> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
     if !text.chars().all(is_valid) {
@@ -297,7 +299,7 @@ fn parse_userinfo(text: &str) -> Result<String, String> {
     Ok(format!("{}@", printed.join(":")))
 }
 
-/// Host and port, without escapes.
+/// Validates `host:port` and returns it percent-decoded.
 fn parse_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
     if let Some(bracket) = text.rfind('[') {
         if bracket > 0 {
@@ -308,7 +310,7 @@ fn parse_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
         let address = parse_ipv6(address)?;
         return Ok([b"[", address.as_slice(), b"]", port.as_bytes()].concat());
     }
-    // Two colons in a host are an IPv6 address without its brackets.
+    // For HTTP, split at the first colon, which rejects an IPv6 address without brackets.
     let colon = if matches!(scheme, "http" | "https") {
         text.find(':')
     } else {
@@ -318,7 +320,7 @@ fn parse_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
     unescape(text, Part::Host)
 }
 
-/// An IPv6 address, perhaps with a zone, which stands behind an escaped `%`.
+/// Validates and decodes an IPv6 address, with an optional zone after `%25`.
 fn parse_ipv6(text: &str) -> Result<Vec<u8>, String> {
     let (address, zone) = text.split_at(text.find("%25").unwrap_or(text.len()));
     let mut decoded = unescape(address, Part::Host)?;
@@ -331,7 +333,7 @@ fn parse_ipv6(text: &str) -> Result<Vec<u8>, String> {
     if address.parse::<std::net::Ipv4Addr>().is_ok() {
         return Err("invalid IP-literal".to_owned());
     }
-    // Go takes a zone in other letters, prints it with escapes, and then cannot read what it has printed.
+    // Go accepts a non-ASCII zone but cannot parse its own escaped output, so reject it.
     if address.parse::<Ipv6Addr>().is_err() || !decoded.is_ascii() {
         return Err(invalid_host("unable to parse IP"));
     }
@@ -341,7 +343,7 @@ fn parse_ipv6(text: &str) -> Result<Vec<u8>, String> {
     Ok(decoded)
 }
 
-/// Nothing, or a colon and digits.
+/// Checks that `text` is either empty or a colon followed by digits.
 fn check_port(text: &str) -> Result<(), String> {
     let digits = text.strip_prefix(':').or(text.is_empty().then_some(""));
     if digits.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit())) {

@@ -1,14 +1,16 @@
+//! Tests that URLs are parsed and formatted as in etcd.
+
 use serde::Deserialize;
 
 use super::*;
 
-/// What etcd 3.7.4 makes of URLs as people mistype them: `types.NewURLs`, one object a line.
+/// Results recorded from etcd 3.7.4's `types.NewURLs` for mistyped URLs, one JSON object per line.
 const ETCD_RESULTS: &str = include_str!("../../../tests/data/urls.jsonl");
 
 #[derive(Deserialize)]
 struct Row {
     url: String,
-    /// How etcd prints it, unless it refuses it.
+    /// The URL as etcd formats it, or `None` if etcd rejects it.
     printed: Option<String>,
 }
 
@@ -16,13 +18,13 @@ struct Row {
 fn parsing_and_formatting_match_go() {
     let mut rejected = 0;
     for row in ETCD_RESULTS.lines() {
-        let row: Row = serde_json::from_str(row).expect("the table is JSON");
+        let row: Row = serde_json::from_str(row).unwrap();
         let printed = Url::parse(&row.url).map(|url| url.to_string());
         rejected += usize::from(printed.is_err());
         assert_eq!(printed.ok(), row.printed, "{:?}", row.url);
-        // What a member stores is read again by each etcd that starts.
+        // The formatted URL must parse too, because etcd parses stored URLs at every startup.
         let reparsed = row.printed.as_deref().map(Url::parse);
-        let reparsed = reparsed.transpose().expect("it is a URL");
+        let reparsed = reparsed.transpose().unwrap();
         assert_eq!(reparsed.map(|url| url.to_string()), row.printed);
     }
     assert!(rejected > 100, "{rejected}");
@@ -115,7 +117,7 @@ fn invalid_urls_get_etcds_error_messages() {
             "http://[fe80::1%25é]:2380",
             "parse \"http://[fe80::1%25é]:2380\": invalid host: ParseAddr(\"fe80::1%é\"): unable to parse IP",
         ),
-        // etcd takes it, and then the member cannot be reached.
+        // etcd accepts this port, which leaves the member unreachable.
         (
             "http://a:70000",
             "parse \"http://a:70000\": invalid port \":70000\" after host",

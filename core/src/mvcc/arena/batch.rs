@@ -1,7 +1,7 @@
-//! Rows of the history that are looked at without the lock.
+//! Batches of history rows that can be read after the store's lock is released.
 //!
-//! What was written together lies side by side: to take hold of a thousand rows is to copy their headers and to count
-//! references. A reader of everything thus hardly ever has the lock, and whoever writes does not wait for it.
+//! Rows with consecutive revisions are mostly adjacent in the arena, so capturing a batch only
+//! copies headers and increments reference counts. A full scan therefore rarely blocks the writer.
 
 use std::sync::Arc;
 
@@ -11,30 +11,30 @@ use super::{Arena, Data, Header, Location};
 use crate::mvcc::codec::Base;
 use crate::mvcc::stored_record::StoredRecord;
 
-/// Rows as they were under the lock.
+/// A batch of rows, captured under the lock.
 #[derive(Debug)]
 pub(in crate::mvcc) struct RowBatch {
     rows: Vec<Location>,
     runs: Vec<Run>,
 }
 
-/// Rows of one chunk, in the order of their slots. There may be others between them.
+/// A part of a batch whose rows are in one chunk, in ascending but not always consecutive slots.
 #[derive(Debug)]
 struct Run {
     rows: usize,
     first_slot: usize,
-    /// From the first row to the last.
+    /// The headers of all slots from the run's first row to its last.
     headers: Vec<Header>,
     bases: Vec<Option<Arc<Base>>>,
     main_base: i64,
-    /// Of all those headers.
+    /// The records of all slots in `headers`.
     bytes: Bytes,
-    /// Where the bytes begin and the last record ends in the chunk.
+    /// The offset of `bytes` within the chunk. `end` is the offset just past the last record.
     start: usize,
     end: usize,
 }
 
-/// One of them.
+/// One row of a [`RowBatch`].
 #[derive(Clone, Debug)]
 pub(in crate::mvcc) struct BatchRow {
     pub(in crate::mvcc) location: Location,
@@ -44,7 +44,7 @@ pub(in crate::mvcc) struct BatchRow {
 }
 
 impl Arena {
-    /// Takes hold of rows.
+    /// Captures `rows` so that they can be read without the lock.
     pub(in crate::mvcc) fn read_batch(&self, rows: Vec<Location>) -> RowBatch {
         let follows = |one: &Location, next: &Location| {
             one.chunk() == next.chunk() && one.slot() < next.slot()
@@ -78,12 +78,11 @@ impl Arena {
 }
 
 impl RowBatch {
-    /// Whether there are none.
     pub(in crate::mvcc) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// All of them, in their order.
+    /// Iterates over the rows, in the order in which they were captured.
     pub(in crate::mvcc) fn rows(&self) -> impl Iterator<Item = BatchRow> {
         let runs = self
             .runs

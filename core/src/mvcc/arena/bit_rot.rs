@@ -1,4 +1,5 @@
-//! For simulations, whose files are no maps: what a change on the disk does to a value that is borrowed from it.
+//! Injects bit rot into file-backed values. Simulated files are not memory-mapped, so corrupting
+//! them would not otherwise affect these values.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use super::Arena;
 use crate::mvcc::codec::Base;
 
 impl Arena {
-    /// See [`crate::mvcc::View::rot_borrowed`].
+    /// See [`crate::mvcc::View::corrupt_file_backed_value`].
     pub(in crate::mvcc) fn corrupt_file_backed_value(
         &mut self,
         path: &str,
@@ -22,7 +23,7 @@ impl Arena {
         }
         let base = candidates.swap_remove(random_below(candidates.len()));
         let Base::FileBacked { value, source } = &**base else {
-            unreachable!("it has a source")
+            unreachable!("a value with a backing file is file-backed")
         };
         let (mut value, source) = (value.to_vec(), Arc::clone(source));
         let bit = random_below(8 * value.len());

@@ -1,5 +1,5 @@
-//! Dense chunks: those with long values that do not compress, as encrypted ones do not. Such values can be left to the files
-//! that hold them anyway; this says which chunk is next.
+//! Selects the chunks to offload: those with large incompressible values, such as encrypted data.
+//! These values can be read from the checkpoint or WAL, which already contain them.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,14 @@ use super::rewrite::FrozenChunk;
 use super::{Arena, Lane};
 use crate::types::Index;
 
-/// Chunks that are passed under one hold of the lock.
+/// The maximum number of chunks scanned per lock acquisition.
 const SCAN_CHUNKS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 
-/// The dense chunks that no file was asked for yet.
+/// The chunks with incompressible values that wait to be offloaded, in Raft log order.
 #[derive(Debug, Default)]
 pub(super) struct OffloadQueue {
-    /// Bytes of such values, by the last entry of their chunk and its number.
+    /// The size of each chunk's incompressible values in bytes, keyed by (last Raft index, chunk
+    /// number).
     chunks: BTreeMap<(Index, usize), usize>,
     bytes: usize,
 }
@@ -30,23 +31,23 @@ impl OffloadQueue {
     }
 }
 
-/// A dense chunk, with what its values are found by.
+/// A chunk with incompressible values, and the information needed to find them in files.
 #[derive(Debug)]
 pub(in crate::mvcc) struct IncompressibleChunk {
     pub(in crate::mvcc) contents: FrozenChunk,
-    /// Main and sub revision of each record.
+    /// The (main, sub) revision of each record.
     pub(in crate::mvcc) revisions: Vec<(i64, i64)>,
-    /// The entries of the log that put the first and the last; 0 if none did.
+    /// The indexes of the Raft entries that wrote the first and last record, or 0 if unknown.
     pub(in crate::mvcc) entries: (Index, Index),
 }
 
 impl Arena {
-    /// Bytes of the values that wait.
+    /// Returns the total size of the values that wait to be offloaded.
     pub(in crate::mvcc) fn offload_queue_bytes(&self) -> usize {
         self.offload_queue.bytes
     }
 
-    /// Takes the chunk that has waited for longest, if it has nothing of a later entry than this one.
+    /// Dequeues the oldest chunk to offload, unless it has rows from Raft entries after `until`.
     pub(in crate::mvcc) fn next_to_offload(&mut self, until: Index) -> Option<IncompressibleChunk> {
         let (&(entry, number), _) = self.offload_queue.chunks.first_key_value()?;
         if entry > until {
@@ -56,8 +57,11 @@ impl Arena {
         self.incompressible_chunk(number)
     }
 
-    /// One step of a walk over the dense chunks that have rows up to this entry, but for new ones that still wait: the next
-    /// one, if it is near, and the number to go on with. None at the end.
+    /// Runs one step of a scan over the incompressible chunks that have rows up to Raft entry
+    /// `until`, skipping new chunks that are still in the offload queue.
+    ///
+    /// Returns the next such chunk, if one is found within this step, and the chunk number to
+    /// resume from. Returns `None` at the end.
     pub(in crate::mvcc) fn scan_incompressible(
         &mut self,
         from: usize,
@@ -77,7 +81,8 @@ impl Arena {
                 .as_ref()
                 .filter(|it| it.is_incompressible)?;
             let (first, last) = chunk.entries;
-            // Survivors may wait and have lent values, too.
+            // Never skip a chunk of compaction survivors (entry 0): even while it is queued, it may
+            // have offloaded values in an outdated file.
             let is_new = last > Index(0) && self.offload_queue.chunks.contains_key(&(last, number));
             (first <= until && !is_new).then_some((last, number))
         };

@@ -1,15 +1,16 @@
-//! The arena: every row of the store, in append-only chunks.
+//! Arena allocator that stores all rows in append-only chunks.
 //!
-//! It owns the encoded records and, beside them, a small fixed header for each. It knows neither keys' order nor
-//! which row is needed: the index and the history point into it by [`Location`], and compaction tells it what to
-//! forget. Records never change; a full chunk is shared with readers as counted [`Bytes`], while records of a chunk that
-//! is still filled are copied out. Once, a full chunk is replaced by a shorter one with the same records packed
-//! ([`repack`]); a reader of the old one keeps it.
+//! The arena owns the encoded records and a fixed-size header for each. The key index and the
+//! history refer to rows by [`Location`], and compaction decides which rows to remove.
+//!
+//! Records are immutable. Readers copy records out of a chunk that is still being filled, and share
+//! a full, *frozen* chunk as reference-counted [`Bytes`]. Compression and offloading replace a
+//! frozen chunk's buffer with a smaller one ([`rewrite`]); existing readers keep the old buffer.
 //!
 //! ```text
-//! chunk   headers  [previous, main, sub, offset] [..] [..]        16 B a row, mutable (chains are cut, rows move)
-//!         bytes    KeyValue KeyValue KeyValue                      about 256 KiB, then sealed, then packed
-//!         bases    for each packed row                             shared among the versions of a key
+//! chunk   headers  [previous, main, sub, offset] [..] [..]   16 B per row, mutable
+//!         bytes    KeyValue KeyValue KeyValue                about 256 KiB
+//!         bases    out-of-line value of each row, if any     shared by the versions of a key
 //! ```
 
 pub(super) mod batch;
@@ -28,28 +29,30 @@ use super::record::{self, Fields};
 use super::stored_record::{self, StoredRecord};
 use crate::types::Index;
 
-/// A chunk is sealed when the next record would make it longer.
+/// The capacity of a chunk. The chunk is frozen when the next record does not fit.
 const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
-/// A record this long gets a chunk of its own, so that little of a chunk is ever left unused.
+/// Records of at least this size get their own chunk, which limits the unused space in a chunk.
 pub(super) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
-/// Bits of a location that say which row of its chunk it is.
+/// The number of low bits in a [`Location`] that select the row within its chunk.
 const SLOT_BITS: u32 = 10;
-/// Rows of a chunk: with records of 256 bytes and more it is the bytes that fill it.
+/// The maximum number of rows in a chunk. Records of 256 bytes or more reach [`CHUNK_BYTES`] first.
 const CHUNK_ROWS_MAX: usize = 1 << SLOT_BITS;
-/// The last chunk's number is part of no location but [`Location::NONE`]. That many chunks hold 512 GiB of records
-/// that are short but not tiny, 64 GiB of the shortest that have a chunk of their own, or two thousand million rows.
+/// The maximum number of chunks; the highest chunk number is reserved for [`Location::NONE`]. This
+/// limits the store to two billion rows and 512 GiB, or 64 GiB if every record is exactly
+/// [`LARGE_RECORD_BYTES`] long.
 const CHUNKS_MAX: usize = (1 << (31 - SLOT_BITS)) - 1;
 
 const TOMBSTONE: u32 = 1 << 31;
 const KEPT: u32 = 1 << 31;
 const REMOVED: u32 = 1 << 31;
 
-/// Where a row is, and whether it is a tombstone: that is asked so often that it must not cost a look at the row.
+/// A 32-bit reference to a row: a tombstone flag, a chunk number and a slot. The flag is checked so
+/// often that it must be available without reading the row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Location(u32);
 
 impl Location {
-    /// No row.
+    /// The null location. Its tombstone flag is set.
     pub(super) const NONE: Self = Self(u32::MAX);
 
     fn new(chunk: usize, slot: usize, tombstone: bool) -> Self {
@@ -79,7 +82,8 @@ impl Location {
     }
 }
 
-/// Which chunk takes a row: rows that outlived a compaction stay among themselves, since they will live on.
+/// Selects which open chunk receives a row. As in a generational garbage collector, rows that
+/// survived a compaction are kept together, because they are likely to stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     New = 0,
@@ -88,13 +92,13 @@ pub(super) enum Lane {
 
 #[derive(Clone, Copy, Debug)]
 struct Header {
-    /// The row of the same key before this one.
+    /// The previous version of the same key, or [`Location::NONE`].
     previous: Location,
-    /// Main revision, counted from the chunk's base.
+    /// The main revision, relative to the chunk's `main_base`.
     main: i32,
-    /// Sub revision; the top bit marks a row that the running compaction keeps.
+    /// The sub revision. The top bit ([`KEPT`]) marks a row that the current compaction keeps.
     sub: u32,
-    /// Where the record begins; the top bit marks a row that the history has let go of.
+    /// The record's byte offset in the chunk. The top bit ([`REMOVED`]) marks a compacted row.
     offset: u32,
 }
 
@@ -122,20 +126,23 @@ enum Data {
 struct Chunk {
     data: Data,
     headers: Vec<Header>,
-    /// By slot; rows without one, or beyond the end, are not packed.
+    /// The out-of-line value of each row, by slot. A `None` or missing entry means the value is
+    /// inline.
     bases: Vec<Option<Arc<Base>>>,
-    /// Bytes of values that its rows borrow. They fill it as if they were here, where packing may bring them.
+    /// The total size of the rows' file-backed values. It counts toward the chunk's capacity,
+    /// because the compressor may copy those values into the chunk.
     file_backed_bytes: usize,
-    /// Rows that the history still holds; at zero the chunk goes.
+    /// The number of rows that have not been removed. The chunk is freed when it reaches zero.
     rows: usize,
-    /// Bytes of the rows that the running compaction keeps.
+    /// The total size in bytes of the rows that the current compaction keeps.
     kept_bytes: usize,
     /// The main revision of the first row.
     main_base: i64,
     main_max: i64,
-    /// The entries of the log that put its first row and its last; 0 if the rows came another way.
+    /// The indexes of the Raft entries that wrote the first and last row, or 0 for rows that were
+    /// restored or moved by compaction.
     entries: (Index, Index),
-    /// Whether it has long values that do not compress, here or in a file.
+    /// Whether the chunk has large incompressible values, either in memory or offloaded.
     is_incompressible: bool,
 }
 
@@ -163,7 +170,8 @@ impl Chunk {
         if let Data::Filling(bytes) = &mut self.data {
             let mut bytes = std::mem::take(bytes);
             if bytes.len() < bytes.capacity() / 8 * 7 {
-                // Tiny records fill the headers first.
+                // With tiny records, the row limit is reached first and leaves much of the buffer
+                // unused.
                 bytes.shrink_to_fit();
             }
             self.data = Data::Frozen(Bytes::from(bytes));
@@ -172,34 +180,38 @@ impl Chunk {
     }
 }
 
-/// All rows.
+/// The storage for all rows of the store.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
-    /// A gone chunk leaves `None`, to be filled again.
+    /// The chunks by number. A freed chunk leaves `None`, and its number goes to `free_slots`.
     chunks: Vec<Option<Chunk>>,
     free_slots: Vec<usize>,
-    /// The chunk of each lane that is being filled.
+    /// The number of the chunk that is being filled, for each [`Lane`].
     filling: [Option<usize>; 2],
-    /// Rows of the chunk of each lane that was filled last: its next one will have about as many.
+    /// The row count of the last full chunk of each [`Lane`], used to presize the next chunk's
+    /// headers.
     filled_rows: [usize; 2],
-    /// Chunks that were sealed and not looked at since, oldest first, with their lengths. Some may be gone.
+    /// Frozen chunks that await compression, as (chunk number, length), oldest first. Some may
+    /// already be freed.
     compression_queue: VecDeque<(usize, usize)>,
-    /// The sum of these lengths.
+    /// The total length of the chunks in `compression_queue`.
     backlog_bytes: usize,
-    /// Sealed chunks that borrow values, likewise. They take next to no memory, so that no writer waits for them.
+    /// Frozen chunks with file-backed values that await compression, oldest first. They use almost
+    /// no memory, so they do not count toward `backlog_bytes`.
     file_backed_queue: VecDeque<usize>,
-    /// Chunks with values in memory that a file could lend.
+    /// Chunks with incompressible values in memory, which wait to be offloaded to files.
     offload_queue: OffloadQueue,
-    /// The entry of the log that new rows come from; 0 if they do not.
+    /// The index of the Raft entry that is writing new rows, or 0 if there is none.
     pub(super) entry: Index,
-    /// What new bases are compressed with.
+    /// The current zstd dictionary for compressing new values.
     pub(super) dictionary: Option<Arc<Dictionary>>,
-    /// Whether any record was ever packed.
+    /// Whether any value was ever compressed or file-backed.
     pub(super) has_out_of_line_values: bool,
 }
 
 impl Arena {
-    /// Adds a row whose record `write` appends; it is at most `len_max` bytes long.
+    /// Appends a row. `write` must append its record, of at most `len_max` bytes, to the given
+    /// buffer.
     pub(super) fn append(
         &mut self,
         lane: Lane,
@@ -210,20 +222,21 @@ impl Arena {
         let (number, entry) = (self.chunk_for(lane, len_max, row.main), self.entry_of(lane));
         let chunk = self.chunks[number]
             .as_mut()
-            .expect("the chunk being filled is there");
+            .expect("the chunk being filled is allocated");
         let Data::Filling(bytes) = &mut chunk.data else {
-            panic!("chunk {number} is sealed")
+            panic!("chunk {number} is frozen")
         };
         let offset = bytes.len();
         write(bytes);
         assert!(
             bytes.len() - offset <= len_max,
-            "a record outgrew its chunk"
+            "the record is at most `len_max` bytes long"
         );
         push_header(chunk, number, row, entry, offset)
     }
 
-    /// Adds a row whose record is made. A long one gets a chunk of its own, and is not copied.
+    /// Appends a row whose record is already encoded. A large record becomes its own chunk without
+    /// being copied.
     pub(super) fn append_stored(
         &mut self,
         lane: Lane,
@@ -238,7 +251,9 @@ impl Arena {
         let location = if is_large {
             let number = self.insert_chunk(Chunk::new(Data::Frozen(bytes), row.main));
             let entry = self.entry_of(lane);
-            let chunk = self.chunks[number].as_mut().expect("just placed");
+            let chunk = self.chunks[number]
+                .as_mut()
+                .expect("the chunk was inserted above");
             chunk.headers.reserve_exact(1);
             push_header(chunk, number, row, entry, 0)
         } else {
@@ -266,7 +281,9 @@ impl Arena {
     }
 
     fn on_frozen(&mut self, number: usize) {
-        let chunk = self.chunks[number].as_ref().expect("just sealed");
+        let chunk = self.chunks[number]
+            .as_ref()
+            .expect("a newly frozen chunk is allocated");
         if chunk.file_backed_bytes > 0 {
             return self.file_backed_queue.push_back(number);
         }
@@ -279,13 +296,13 @@ impl Arena {
         self.chunk(location).base(location.slot())
     }
 
-    /// The record as it lies here, packed or not.
+    /// Returns the row's bytes in its chunk, which exclude an out-of-line value.
     fn stored(&self, location: Location) -> &[u8] {
         let chunk = self.chunk(location);
         &chunk.bytes()[chunk.range(location.slot())]
     }
 
-    /// The record as a view that outlives the lock.
+    /// Returns an owned handle to the row's record, which stays valid after the lock is released.
     pub(super) fn share(&self, location: Location) -> StoredRecord {
         let chunk = self.chunk(location);
         let range = chunk.range(location.slot());
@@ -297,16 +314,17 @@ impl Arena {
         StoredRecord { bytes, base }
     }
 
-    /// The records of many rows, which lie anywhere.
+    /// Appends an owned handle to the record of each row in `rows` to `records`.
     pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<StoredRecord>) {
         if rows.len() > 1 {
-            // The processor cannot fetch them side by side across the counting of references below.
+            // The atomic reference count updates below would keep the CPU from overlapping cache
+            // misses.
             self.prefetch(rows.iter().copied());
         }
         records.extend(rows.iter().map(|row| self.share(*row)));
     }
 
-    /// Brings the beginnings of records into the processor's cache, side by side.
+    /// Loads the start of each record into the CPU cache, in a loop whose cache misses can overlap.
     pub(super) fn prefetch(&self, rows: impl Iterator<Item = Location>) {
         let first = |row| u64::from(self.stored(row).first().copied().unwrap_or(0));
         std::hint::black_box(rows.map(first).sum::<u64>());
@@ -316,17 +334,17 @@ impl Arena {
         record::key(self.stored(location))
     }
 
-    /// The key as a view that outlives the lock.
+    /// Returns the row's key as `Bytes`, which stay valid after the lock is released.
     pub(super) fn share_key(&self, location: Location) -> Bytes {
         self.share(location).into_key()
     }
 
-    /// The fields of a record but its value.
+    /// Parses the row's revisions, version and lease without decompressing its value.
     pub(super) fn metadata(&self, location: Location) -> Fields {
         stored_record::fields(self.stored(location), self.base(location).is_some())
     }
 
-    /// The length of the record.
+    /// Returns the uncompressed length of the row's record.
     pub(super) fn record_len(&self, location: Location) -> usize {
         let stored = self.stored(location);
         if self.base(location).is_some() {
@@ -336,7 +354,7 @@ impl Arena {
         }
     }
 
-    /// Goes on with a CRC-32C over the record.
+    /// Extends `crc` with the CRC-32C of the row's uncompressed record.
     pub(super) fn append_checksum(&self, crc: u32, location: Location) -> u32 {
         let stored = self.stored(location);
         if self.base(location).is_some() {
@@ -351,7 +369,7 @@ impl Arena {
         chunk.main_base + i64::from(chunk.headers[location.slot()].main)
     }
 
-    /// Main and sub revision.
+    /// Returns the row's (main, sub) revision.
     pub(super) fn revision(&self, location: Location) -> (i64, i64) {
         let chunk = self.chunk(location);
         let header = &chunk.headers[location.slot()];
@@ -367,7 +385,7 @@ impl Arena {
         self.header_mut(location).previous = previous;
     }
 
-    /// Marks a row as one that the running compaction keeps.
+    /// Marks a row as surviving the current compaction.
     pub(super) fn mark_kept(&mut self, location: Location) {
         let len = self.stored(location).len();
         self.header_mut(location).sub |= KEPT;
@@ -378,34 +396,37 @@ impl Arena {
         self.header(location).sub & KEPT != 0
     }
 
-    /// Takes the mark off a row. The chunk still counts it, or else it would look ever sparser during a sweep.
+    /// Clears a row's compaction mark. The chunk's `kept_bytes` is not reduced, so that the chunk
+    /// does not appear sparser as the sweep proceeds.
     pub(super) fn clear_kept(&mut self, location: Location) {
         self.header_mut(location).sub &= !KEPT;
     }
 
-    /// Begins a new compaction: no chunk is known to hold kept rows.
+    /// Resets every chunk's `kept_bytes` at the start of a compaction.
     pub(super) fn reset_kept_bytes(&mut self) {
         for chunk in self.chunks.iter_mut().flatten() {
             chunk.kept_bytes = 0;
         }
     }
 
-    /// Whether the chunk of this kept row holds so little besides garbage that its rows should leave it. A chunk
-    /// with rows above the compaction is left alone: nothing is known about those.
+    /// Returns whether less than half of the row's frozen chunk survives the compaction, so that
+    /// the survivors should move out. Chunks with rows above `compacted` are never sparse, because
+    /// those rows are not marked.
     pub(super) fn is_sparse(&self, location: Location, compacted: i64) -> bool {
         let chunk = self.chunk(location);
         let is_frozen = matches!(chunk.data, Data::Frozen(_));
         is_frozen && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
     }
 
-    /// Copies a kept row to the survivors, as a kept one. The caller mends what points to it and removes the old one.
+    /// Copies a kept row to [`Lane::Survivors`] and marks the copy as kept. The caller must update
+    /// the references to the row and remove the original.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
         let moved = self.append_stored(Lane::Survivors, row, self.share(old));
         self.mark_kept(moved);
         moved
     }
 
-    /// The history has let go of a row. With its last row a chunk goes.
+    /// Marks a compacted row as removed, and frees its chunk if no rows remain.
     pub(super) fn remove(&mut self, location: Location) {
         let number = location.chunk();
         let chunk = self.chunk_mut(location);
@@ -419,7 +440,8 @@ impl Arena {
         }
     }
 
-    /// Bytes that the chunks and their bases take, garbage included. Looks at every packed row.
+    /// Returns the heap memory used by chunks and compressed values, in bytes, including removed
+    /// rows that are not freed yet. Visits every out-of-line value.
     pub(super) fn memory_bytes(&self) -> usize {
         let share = |base: &Arc<Base>| {
             (size_of::<Base>() + base.compressed_len()).div_ceil(Arc::strong_count(base))
@@ -440,7 +462,7 @@ impl Arena {
         if let Some(number) = self.filling[lane as usize] {
             let chunk = self.chunks[number]
                 .as_mut()
-                .expect("the chunk being filled is there");
+                .expect("the chunk being filled is allocated");
             if chunk.has_capacity(len_max, main) {
                 return number;
             }
@@ -448,7 +470,8 @@ impl Arena {
         }
         let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.max(len_max)));
         let mut chunk = Chunk::new(data, main);
-        // Allocators do not take back the rest of a list that has doubled a little too far.
+        // Presize the headers, because allocators do not reclaim the excess when a doubled `Vec`
+        // shrinks.
         let rows = self.filled_rows[lane as usize];
         chunk.headers.reserve_exact(rows + rows / 64);
         let number = self.insert_chunk(chunk);
@@ -456,14 +479,14 @@ impl Arena {
         number
     }
 
-    /// Seals the chunk of a lane.
+    /// Freezes the chunk that `lane` is filling, if any, and queues it for compression.
     fn freeze_lane(&mut self, lane: Lane) {
         let Some(number) = self.filling[lane as usize].take() else {
             return;
         };
         let chunk = self.chunks[number]
             .as_mut()
-            .expect("the chunk being filled is there");
+            .expect("the chunk being filled is allocated");
         chunk.freeze();
         self.filled_rows[lane as usize] = chunk.headers.len();
         if chunk.rows == 0 {
@@ -474,7 +497,9 @@ impl Arena {
     }
 
     fn free_chunk(&mut self, number: usize) {
-        let chunk = self.chunks[number].take().expect("a chunk goes once");
+        let chunk = self.chunks[number]
+            .take()
+            .expect("a chunk is freed only once");
         self.offload_queue.remove(chunk.entries.1, number);
         self.free_slots.push(number);
     }
@@ -491,13 +516,13 @@ impl Arena {
     fn chunk(&self, location: Location) -> &Chunk {
         self.chunks[location.chunk()]
             .as_ref()
-            .expect("a location points into a chunk that is there")
+            .expect("a location refers to an allocated chunk")
     }
 
     fn chunk_mut(&mut self, location: Location) -> &mut Chunk {
         self.chunks[location.chunk()]
             .as_mut()
-            .expect("a location points into a chunk that is there")
+            .expect("a location refers to an allocated chunk")
     }
 
     fn header(&self, location: Location) -> &Header {
@@ -509,7 +534,7 @@ impl Arena {
     }
 }
 
-/// What a row is besides its record.
+/// The header fields of a row that is being appended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewRow {
     pub(super) previous: Location,
@@ -519,7 +544,7 @@ pub(super) struct NewRow {
 }
 
 impl Chunk {
-    /// An empty chunk whose first row will have this main revision.
+    /// Creates a chunk without rows. `main_base` is the main revision of its first row.
     fn new(data: Data, main_base: i64) -> Self {
         Self {
             data,
@@ -535,14 +560,15 @@ impl Chunk {
         }
     }
 
-    /// Whether a record of at most this length may come next.
+    /// Returns whether the chunk can take another row of up to `len_max` bytes at revision `main`.
     fn has_capacity(&self, len_max: usize, main: i64) -> bool {
         self.bytes().len() + self.file_backed_bytes + len_max <= CHUNK_BYTES
             && self.headers.len() < CHUNK_ROWS_MAX
             && self.relative(main).is_some()
     }
 
-    /// A main revision as headers hold it; `None` if it is too far from the others.
+    /// Returns `main` relative to `main_base`, or `None` if the difference does not fit in a
+    /// header.
     fn relative(&self, main: i64) -> Option<i32> {
         i32::try_from(main.checked_sub(self.main_base)?).ok()
     }
@@ -558,7 +584,9 @@ fn push_header(
     let sub = u32::try_from(row.sub).expect("a transaction has less than 2^31 changes");
     assert!(sub & KEPT == 0, "a transaction has less than 2^31 changes");
     let offset = u32::try_from(offset).expect("records begin in the first 256 KiB");
-    let main = chunk.relative(row.main).expect("the chunk has room for it");
+    let main = chunk
+        .relative(row.main)
+        .expect("the revision was checked by `has_capacity`");
     let location = Location::new(number, chunk.headers.len(), row.tombstone);
     if chunk.headers.is_empty() {
         chunk.entries.0 = entry;

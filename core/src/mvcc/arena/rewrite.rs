@@ -1,7 +1,8 @@
-//! How the records of a full chunk are replaced by packed ones: taken under the lock, packed without it, put back under it.
+//! Copy-on-write replacement of a frozen chunk's records, for compression and offloading.
 //!
-//! Meanwhile the chunk may have gone, with a compaction or with the whole store. It is known by its bytes, which stay where
-//! they are as long as they are held.
+//! The chunk is read under the lock, rewritten without it, and swapped in under the lock. In the
+//! meantime, a compaction or a snapshot may have freed the chunk. Its buffer's address detects
+//! this, because the address cannot be reused while the rewrite holds a reference.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,32 +12,33 @@ use bytes::Bytes;
 use super::{Arena, Chunk, Data, Header, Lane, Location, REMOVED};
 use crate::mvcc::codec::{Base, Dictionary};
 
-/// A sealed chunk whose records are to be packed.
+/// A view of a frozen chunk's records, which can be rewritten without holding the lock.
 #[derive(Debug)]
 pub(in crate::mvcc) struct FrozenChunk {
     number: usize,
     bytes: Bytes,
     rows: Vec<(Range<usize>, RecordForm)>,
-    /// What new bases are compressed with.
+    /// The current zstd dictionary for compressing new values.
     pub(in crate::mvcc) dictionary: Option<Arc<Dictionary>>,
 }
 
-/// What a record of such a chunk is.
+/// The way in which a record of a [`FrozenChunk`] is currently stored.
 #[derive(Debug)]
 pub(in crate::mvcc) enum RecordForm {
-    /// Garbage.
+    /// The row was removed by compaction.
     Removed,
-    /// Its value is compressed, or lent.
+    /// The value is already compressed or offloaded.
     OutOfLine(Arc<Base>),
     Inline(PreviousBase),
-    /// Its value is still in a file.
+    /// The value is file-backed, and the compressor has not processed it yet.
     AwaitingCompression(Arc<Base>, PreviousBase),
 }
 
-/// Where the base is of the version before a row. It is only a hint: a difference from any base is right.
+/// Locates the base of a key's previous version, as a candidate for delta encoding. This is only a
+/// hint: a delta against any base decodes correctly.
 #[derive(Debug)]
 pub(in crate::mvcc) enum PreviousBase {
-    /// That version is in the same chunk.
+    /// The previous version is in this slot of the same chunk.
     SameChunk(usize),
     OtherChunk(Option<Arc<Base>>),
 }
@@ -48,7 +50,7 @@ impl FrozenChunk {
     }
 }
 
-/// The same records, packed.
+/// The replacement records for a chunk.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct RewrittenChunk {
     pub(in crate::mvcc) bytes: Vec<u8>,
@@ -57,7 +59,8 @@ pub(in crate::mvcc) struct RewrittenChunk {
 }
 
 impl RewrittenChunk {
-    /// Notes the record that was appended from here on; `None` if offsets do not reach so far.
+    /// Registers the record that was appended to `bytes` at offset `start`. Returns `None` if the
+    /// offset does not fit in a row header.
     pub(in crate::mvcc) fn finish_record(
         &mut self,
         start: usize,
@@ -69,7 +72,8 @@ impl RewrittenChunk {
         Some(())
     }
 
-    /// The same in no more room than it needs: allocators do not take back the rest of a list that has doubled too far.
+    /// Copies `bytes` into an exactly sized buffer, because allocators do not reclaim the excess
+    /// when a doubled `Vec` shrinks.
     pub(in crate::mvcc) fn shrunk(self) -> Self {
         let bytes = self.bytes.as_slice().to_vec();
         Self { bytes, ..self }
@@ -87,28 +91,28 @@ impl RewrittenChunk {
     }
 }
 
-/// What came of a chunk.
+/// The result of compressing or offloading a chunk.
 #[derive(Debug)]
 pub(in crate::mvcc) struct RewriteOutcome {
-    /// Unless all records are as they were.
+    /// The new records, or `None` if no record changed.
     pub(in crate::mvcc) rewritten: Option<RewrittenChunk>,
-    /// Bytes of long records that were found not to compress.
+    /// The total size in bytes of the large records that turned out to be incompressible.
     pub(in crate::mvcc) incompressible_bytes: usize,
 }
 
-/// What is next to be packed.
+/// The result of taking the next chunk from a compression queue.
 #[derive(Debug)]
 pub(in crate::mvcc) enum NextChunk {
     Chunk(FrozenChunk),
-    /// One was looked at that needs nothing.
+    /// The dequeued chunk has nothing to compress. More chunks may be queued.
     Skipped,
-    /// All that is not too new was looked at.
+    /// The queue has no chunk that is old enough to compress.
     Nothing,
 }
 
 impl Arena {
-    /// Looks at the next sealed chunk, unless it is among the `newest`: whether it has a record of at least `len_min`
-    /// bytes that is not packed.
+    /// Dequeues the oldest chunk that awaits compression, unless at most `newest` chunks are
+    /// queued. Skips the chunk if it has no uncompressed record of at least `len_min` bytes.
     pub(in crate::mvcc) fn next_in_memory(&mut self, newest: usize, len_min: usize) -> NextChunk {
         if self.compression_queue.len() <= newest {
             return NextChunk::Nothing;
@@ -120,7 +124,8 @@ impl Arena {
         self.select_chunk(number, len_min)
     }
 
-    /// The same for the next chunk that borrows values, however new it is: each keeps a whole file from going.
+    /// Dequeues the next chunk with file-backed values to compress. Even the newest chunk is
+    /// eligible, because any such value keeps a whole file on disk.
     pub(in crate::mvcc) fn next_file_backed(&mut self, len_min: usize) -> NextChunk {
         for lane in [Lane::New, Lane::Survivors] {
             let filling = self.filling[lane as usize].and_then(|it| self.chunks[it].as_ref());
@@ -137,7 +142,8 @@ impl Arena {
     }
 
     fn select_chunk(&self, number: usize, len_min: usize) -> NextChunk {
-        // Its place may have been taken by one that is still filled, which will come again.
+        // The queued chunk may have been freed. If its number was reused by a chunk that is still
+        // being filled, that chunk is queued again when it is frozen.
         let Some(chunk) = &self.chunks[number] else {
             return NextChunk::Skipped;
         };
@@ -152,7 +158,7 @@ impl Arena {
             .map_or(NextChunk::Skipped, NextChunk::Chunk)
     }
 
-    /// The records of a chunk, if it is sealed.
+    /// Returns a view of a chunk's records, or `None` if the chunk is freed or not yet frozen.
     pub(super) fn frozen_chunk(&self, number: usize) -> Option<FrozenChunk> {
         let chunk = self.chunks[number].as_ref()?;
         let Data::Frozen(bytes) = &chunk.data else {
@@ -186,30 +192,32 @@ impl Arena {
         if previous.chunk() == number {
             return PreviousBase::SameChunk(previous.slot());
         }
-        // A row that a compaction is about to remove may point to one that is gone.
+        // A row that compaction is about to remove may still link to a freed chunk.
         let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
         let base = other.and_then(|other| other.base(previous.slot()));
         PreviousBase::OtherChunk(base.filter(|base| !base.is_file_backed()).cloned())
     }
 
-    /// Bytes of the sealed chunks that were not looked at yet.
+    /// Returns the total size of the frozen in-memory chunks that await compression.
     pub(in crate::mvcc) fn backlog_bytes(&self) -> usize {
         self.backlog_bytes
     }
 
-    /// Seals the chunks that are being filled.
+    /// Freezes the chunks that are being filled, so that they can be compressed.
     pub(in crate::mvcc) fn freeze_all(&mut self) {
         for lane in [Lane::New, Lane::Survivors] {
             self.freeze_lane(lane);
         }
     }
 
-    /// Takes what came of a chunk, if that is still the one that it was made from.
+    /// Replaces the records of the chunk `old` with those in `outcome`, and queues its
+    /// incompressible values for offloading. Does nothing if the chunk was freed or replaced in the
+    /// meantime.
     pub(in crate::mvcc) fn install_rewrite(&mut self, old: &FrozenChunk, outcome: RewriteOutcome) {
         let Some(Some(chunk)) = self.chunks.get_mut(old.number) else {
             return;
         };
-        // While `old` keeps those bytes no others can be at their address.
+        // `old` keeps its buffer allocated, so an equal address proves that the chunk is unchanged.
         let is_same = matches!(&chunk.data, Data::Frozen(bytes)
             if bytes.as_ptr() == old.bytes.as_ptr() && bytes.len() == old.bytes.len());
         if !is_same || chunk.headers.len() != old.rows.len() {
@@ -223,9 +231,10 @@ impl Arena {
         let Some(new) = outcome.rewritten else {
             return;
         };
-        // What a compaction has counted of it so far, in the new measure.
+        // Scale a running compaction's count of kept bytes to the chunk's new size.
         let kept = chunk.kept_bytes as u128 * new.bytes.len() as u128 / old.bytes.len() as u128;
-        chunk.kept_bytes = usize::try_from(kept).expect("not more than there is");
+        chunk.kept_bytes =
+            usize::try_from(kept).expect("the kept bytes are at most the chunk's size");
         chunk.bases = Vec::with_capacity(new.bases.len());
         for ((header, offset), base) in chunk.headers.iter_mut().zip(new.offsets).zip(new.bases) {
             header.offset = offset | header.offset & REMOVED;

@@ -1,4 +1,5 @@
-//! What packing does to memory. That it changes no answer is shown against the model.
+//! Tests of the effect of compression on memory use and backing files. The model-based tests check
+//! that compression does not change any result.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ const VERSIONS: usize = 20;
 const VALUE_BYTES: usize = 2_000;
 const ALL_BYTES: usize = KEYS * VERSIONS * VALUE_BYTES;
 
-/// Random hexadecimal digits, which compress to half at best; versions differ in the last few.
+/// Returns random hex digits, which compress to half their size at best. Versions of one key differ
+/// only in the last few digits.
 fn value(key: usize, version: usize) -> String {
     let mut random = key as u64;
     let digits = (1..VALUE_BYTES / 8).map(|_| {
@@ -28,7 +30,8 @@ fn value(key: usize, version: usize) -> String {
     digits.chain([format!("{version:08}")]).collect()
 }
 
-/// A store that no packer has worked on.
+/// Returns a store with [`VERSIONS`] versions of each key, on which no background compressor has
+/// run.
 fn store_with_history() -> Store {
     let mut store = Store::new();
     for version in 0..VERSIONS {
@@ -48,7 +51,7 @@ fn rows(store: &Store) -> Vec<Row> {
 fn restored(store: &Store, source: &Arc<BackingFile>) -> Store {
     let rows = rows(store).into_iter().map(Ok::<_, Infallible>);
     let restored = Store::restore_from(source, rows, None, None);
-    restored.expect("the rows of a store").0
+    restored.unwrap().0
 }
 
 fn compress_all(store: &Store) {
@@ -57,14 +60,14 @@ fn compress_all(store: &Store) {
 }
 
 fn is_file_backed(store: &Store, key: &[u8]) -> bool {
-    let stored = store.shared.read().find(key, i64::MAX).expect("there");
+    let stored = store.shared.read().find(key, i64::MAX).unwrap();
     stored.base.is_some_and(|base| base.is_file_backed())
 }
 
 fn assert_version(store: &Store, version: usize) {
     let mut request = range(b"\0", b"\0");
     request.revision = (1 + KEYS * (version + 1)) as i64;
-    let found = store.view().range(&request).expect("readable").kvs;
+    let found = store.view().range(&request).unwrap().kvs;
     let found: Vec<_> = found.into_iter().map(|kv| kv.value).collect();
     let put: Vec<_> = (0..KEYS).map(|key| value(key, version)).collect();
     assert_eq!(found, put);
@@ -95,21 +98,21 @@ fn base_outlives_its_row_until_its_last_delta_is_compacted() {
     let mut store = Store::new();
     put(&mut store, "a", &value(1, 0)[..200]);
     put(&mut store, "a", &value(1, 0)[..199]);
-    // Keeps the chunk alive.
+    // Add rows that survive the compaction, so that the chunk is not freed.
     for key in 0..5 {
         put(&mut store, &format!("other-{key}"), "value");
     }
     let mut compressor = store.view().compressor().eager();
     while compressor.step() {}
     let base_at = |revision| {
-        let stored = store.shared.read().find(b"a", revision).expect("there");
-        Arc::downgrade(&stored.base.expect("packed"))
+        let stored = store.shared.read().find(b"a", revision).unwrap();
+        Arc::downgrade(&stored.base.unwrap())
     };
     let base = base_at(2);
     assert!(base.ptr_eq(&base_at(3)));
     compact_fully(&mut store, 8);
     assert_eq!(base.strong_count(), 1);
-    assert_eq!(store.get(b"a").expect("there").value, value(1, 0)[..199]);
+    assert_eq!(store.get(b"a").unwrap().value, value(1, 0)[..199]);
     let deleted = delete(&mut store, "a");
     compact_fully(&mut store, deleted.0);
     assert_eq!(base.strong_count(), 0);
@@ -127,7 +130,7 @@ fn restored_large_values_are_file_backed_until_compressed() {
     assert_eq!(Arc::strong_count(&source), 1 + KEYS * VERSIONS);
     assert_eq!(all(&restored), all(&store));
     compress_all(&restored);
-    assert_eq!(Arc::strong_count(&source), 1, "the file can go");
+    assert_eq!(Arc::strong_count(&source), 1, "no value refers to the file");
     assert!(released.load(Ordering::Relaxed) >= ALL_BYTES / (8 << 10));
     let bytes = restored.view().memory_bytes();
     assert!(bytes < ALL_BYTES / 8, "{bytes} of {ALL_BYTES}");
@@ -145,10 +148,10 @@ fn get_disables_read_ahead_but_scans_do_not() {
         &BackingFile::new("file", Some(content)),
     );
     assert_eq!(rows(&store).len(), KEYS * VERSIONS);
-    let mut all = store.view().list(&range(b"\0", b"\0")).expect("readable");
+    let mut all = store.view().list(&range(b"\0", b"\0")).unwrap();
     all.write(&mut Vec::new(), usize::MAX);
     assert_eq!(fetched.load(Ordering::Relaxed), 0);
-    let found = store.view().range(&range(b"00", b"")).expect("readable");
+    let found = store.view().range(&range(b"00", b"")).unwrap();
     assert_eq!(fetched.load(Ordering::Relaxed), found.kvs[0].value.len());
 }
 

@@ -1,4 +1,4 @@
-//! Readers beside a writer.
+//! Tests of readers that run concurrently with the writer.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -12,21 +12,20 @@ use crate::types::{LeaseId, Revision};
 const KEYS: usize = 60;
 const TXNS: usize = 400;
 
-/// Every transaction writes its number to all keys, so that any mixture shows.
+/// Writes `number` to all keys in one transaction, so that a reader can detect a non-atomic view.
 fn write_all(store: &mut Store, number: usize) {
     let mut txn = store.begin();
     if number.is_multiple_of(7) {
         txn.delete_range(b"\0", b"\0", |_, _| {});
     }
     for key in 0..KEYS {
-        // Not in key order.
+        // Permute the keys, so that they are not written in sorted order.
         let key = format!("key-{:03}", key * 37 % KEYS);
         txn.put(key.as_bytes(), number.to_string().as_bytes(), LeaseId(0));
     }
     assert_eq!(txn.end().0, number as i64 + 1);
 }
 
-/// Packs what there is until the writer is done.
 fn compress_until_done(mut compressor: Compressor, done: &AtomicBool) {
     while !done.load(Ordering::Acquire) {
         compressor.step();
@@ -41,12 +40,8 @@ fn read(view: &View, done: &AtomicBool) -> usize {
             Ok(response) => response,
             Err(error) => panic!("reading the current revision: {error}"),
         };
-        let revision = response
-            .header
-            .as_ref()
-            .expect("every answer has a header")
-            .revision;
-        assert!(revision >= last, "the revision went back");
+        let revision = response.header.as_ref().unwrap().revision;
+        assert!(revision >= last, "the revision decreased");
         last = revision;
         if revision > 1 {
             assert_eq!(
@@ -103,15 +98,13 @@ fn ranges_see_whole_transactions_during_writes_and_compaction() {
         for number in 1..=TXNS {
             write_all(&mut store, number);
             if number.is_multiple_of(20) {
-                store
-                    .compact(Revision(number as i64 - 5))
-                    .expect("an old revision");
+                store.compact(Revision(number as i64 - 5)).unwrap();
             }
             store.compact_step(200);
         }
         done.store(true, Ordering::Release);
         for reader in readers {
-            assert!(reader.join().expect("the reader found nothing wrong") > 0);
+            assert!(reader.join().unwrap() > 0);
         }
     });
     store.check();
@@ -125,7 +118,7 @@ fn hash_during_snapshot_installs_matches_one_snapshot() {
         (1..=txns).for_each(|number| write_all(&mut store, number));
         store
     };
-    let hash = |view: &View| view.hash_kv(Revision(0)).expect("the current one").hash;
+    let hash = |view: &View| view.hash_kv(Revision(0)).unwrap().hash;
     let known = [1, 2].map(|txns| hash(&written(txns).view()));
     assert_ne!(known[0], known[1]);
     let mut store = written(1);
@@ -144,7 +137,7 @@ fn hash_during_snapshot_installs_matches_one_snapshot() {
             store.replace(written(txns));
         }
         done.store(true, Ordering::Release);
-        let last = reader.join().expect("the reader found nothing wrong");
+        let last = reader.join().unwrap();
         assert_eq!(last, known[0]);
     });
 }
@@ -156,7 +149,7 @@ fn new_readers_do_not_starve_the_writer() {
     let (reads, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // As a long read does: again and again, with next to nothing in between.
+            // Imitate a long scan, which reacquires the read lock immediately after releasing it.
             while !is_done.load(Ordering::Relaxed) {
                 let state = store.shared.read();
                 reads.fetch_add(1, Ordering::Relaxed);
@@ -172,7 +165,7 @@ fn new_readers_do_not_starve_the_writer() {
             std::thread::yield_now();
             meanwhile
         });
-        // Either thread may stand still at any point, but not each time.
+        // Tolerate some overtaken writes, because either thread can be preempted at any point.
         let overtaken_writes = overtaken.filter(|reads| *reads > 2).count();
         is_done.store(true, Ordering::Relaxed);
         assert!(

@@ -1,4 +1,4 @@
-//! Tests of the store: rules one by one, against a plain model, and with readers beside a writer.
+//! Tests of the MVCC store: unit tests, model-based tests and concurrency tests.
 
 mod compression;
 mod concurrency;
@@ -32,9 +32,7 @@ fn delete(store: &mut Store, key: &str) -> Revision {
 }
 
 fn compact_fully(store: &mut Store, revision: i64) {
-    store
-        .compact(Revision(revision))
-        .expect("a revision above the last compaction");
+    store.compact(Revision(revision)).unwrap();
     while !store.compact_step(1) {}
 }
 

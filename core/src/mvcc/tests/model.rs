@@ -1,4 +1,4 @@
-//! The store as one would write it without a thought of speed: a list of all rows.
+//! A naive reference model of the MVCC store: a flat list of all rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ impl ModelRow {
     }
 }
 
-/// All rows, compacted ones removed at once.
+/// The reference store. Unlike the real store, it removes compacted rows immediately.
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     pub(super) rows: Vec<ModelRow>,
@@ -60,7 +60,7 @@ impl Model {
         }
     }
 
-    /// The keys at a revision.
+    /// Returns the live keys at `revision`.
     pub(super) fn at(&self, revision: i64) -> BTreeMap<Vec<u8>, KeyValue> {
         let mut keys = BTreeMap::new();
         for row in self.rows.iter().filter(|row| row.main <= revision) {
@@ -72,7 +72,7 @@ impl Model {
         keys
     }
 
-    /// Puts in the transaction that makes revision `main`; `sub` counts its changes.
+    /// Adds a put to the transaction with revision `main`, and increments the sub revision `sub`.
     pub(super) fn put(&mut self, main: i64, sub: &mut i64, key: &[u8], value: &[u8], lease: i64) {
         let old = self.at(main).remove(key);
         let kv = KeyValue {
@@ -175,7 +175,7 @@ impl Model {
         })
     }
 
-    /// The rule of etcd's hasher, word by word.
+    /// Hashes the rows with a direct translation of etcd's hasher.
     fn hash_rows(&self, compacted: i64, revision: i64, keep: &BTreeSet<usize>) -> u32 {
         let mut hashed = b"key".to_vec();
         for (position, row) in self.rows.iter().enumerate() {
@@ -195,7 +195,7 @@ impl Model {
         crc32c::crc32c(&hashed)
     }
 
-    /// The place of the newest row of each key up to a revision.
+    /// Returns the position in `rows` of each key's newest row at or below `revision`.
     fn newest(&self, revision: i64) -> BTreeSet<usize> {
         let rows = self
             .rows
@@ -291,7 +291,7 @@ impl Model {
     }
 }
 
-/// Whether a key is in a range, by the table of the API.
+/// Returns whether `other` is in the range that `key` and `range_end` select in etcd's API.
 fn within(other: &[u8], key: &[u8], range_end: &[u8]) -> bool {
     match range_end {
         [] => other == key,

@@ -1,4 +1,4 @@
-//! Random histories, told to the store and to the model.
+//! Model-based tests that apply random operations to the store and to the reference model.
 
 use std::convert::Infallible;
 
@@ -26,20 +26,20 @@ enum Change {
 #[derive(Clone, Debug)]
 enum Step {
     Txn(Vec<Change>),
-    /// So far back from the current revision.
+    /// Compacts to this many revisions before the current one.
     Compact(i64),
     RemoveCompacted(usize),
-    /// Forget the store and build it anew from its rows.
+    /// Rebuilds the store from its rows, as a restart does.
     Restore,
     Range(pb::RangeRequest, i64),
     Hash(i64),
-    /// Hold a pin from here to the next such step.
+    /// Pins the history until the next `Pin` or `Restore` step.
     Pin,
-    /// Pack so many chunks, with the packer of that number.
+    /// Runs compression steps, given as (index of the compressor, number of steps).
     Compress(usize, usize),
 }
 
-/// Few keys with long common beginnings, in no order.
+/// Generates keys from a small set with long common prefixes.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let prefix = prop_oneof![
         Just("a"),
@@ -110,7 +110,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The answer as it is sent, some rows at a time.
+/// Encodes a range response a few rows at a time, as the server does.
 fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
     let front = pb::RangeResponse {
         header: Some(listing.header()),
@@ -127,12 +127,13 @@ fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
         let bytes = out.len() + 100;
         listing.write(&mut out, bytes);
     }
-    assert_eq!(out.len(), end, "as long as was told");
-    back.encode(&mut out).expect("a buffer grows");
+    assert_eq!(out.len(), end, "the encoded length matches `encoded_len`");
+    back.encode(&mut out).unwrap();
     out
 }
 
-/// One takes all there is, the others what pays; each knows dictionaries that the others do not.
+/// The number of compressors. One is eager and the others use the default policy; each trains its
+/// own dictionaries.
 const COMPRESSORS: usize = 3;
 
 struct Harness {
@@ -152,7 +153,8 @@ impl Harness {
                 let outcome = self.store.compact(Revision(revision));
                 assert_eq!(outcome, self.model.compact(revision));
                 if !finished && outcome.is_ok() {
-                    // Made while another one was under way: etcd does not keep its hash either.
+                    // Like etcd, the store records no hash for a compaction requested while another
+                    // is running.
                     self.model.hashes.pop();
                 }
             }
@@ -165,7 +167,7 @@ impl Harness {
                     revision: self.model.revision - back,
                     ..request.clone()
                 };
-                // Both sort stably, so that even ties compare.
+                // The store and the model both sort stably, so even ties have the same order.
                 let (actual, expected) = (
                     self.store.view().range(&request),
                     self.model.range(&request),
@@ -183,7 +185,7 @@ impl Harness {
                 let revision = self.model.revision - back;
                 let pending = self.store.is_compacting();
                 let expected = self.model.hash_kv(revision);
-                // A compaction's own hash is there only when it is done.
+                // The store caches a compaction's hash only once the compaction has finished.
                 if !pending {
                     assert_eq!(
                         self.store.view().hash_kv(Revision(revision)),
@@ -218,7 +220,7 @@ impl Harness {
     fn write(&mut self, changes: &[Change]) {
         let main = self.model.revision + 1;
         let mut sub = 0;
-        // Some are as if they were replayed.
+        // Make every third transaction use file-backed values, as WAL replay does.
         let source = (main % 3 == 0).then(|| BackingFile::new("the log", None));
         self.store.set_backing_file(source);
         let mut txn = self.store.begin();
@@ -249,10 +251,7 @@ impl Harness {
                     assert!(deleted.is_sorted());
                 }
             }
-            let visible = txn
-                .range(&super::range(b"\0", b"\0"))
-                .expect("the current revision is readable")
-                .kvs;
+            let visible = txn.range(&super::range(b"\0", b"\0")).unwrap().kvs;
             assert_eq!(
                 visible,
                 self.model.at(main).into_values().collect::<Vec<_>>(),
@@ -274,7 +273,7 @@ impl Harness {
             scheduled,
             finished,
         )
-        .expect("rows of a store");
+        .unwrap();
         self.store.replace(store);
         self.model.hashes.clear();
         let expected = self
@@ -292,7 +291,7 @@ impl Harness {
 
     fn check_pin(&self) {
         if let Some((pin, rows)) = &self.pin {
-            assert_eq!(&all_rows(pin), rows, "a pinned history stays as it is");
+            assert_eq!(&all_rows(pin), rows, "the pinned history is unchanged");
         }
     }
 
@@ -322,7 +321,7 @@ impl Harness {
             .into_iter()
             .filter(|row| row.main > self.model.compacted)
             .collect::<Vec<_>>();
-        assert_eq!(above, expected, "rows above the compaction are all there");
+        assert_eq!(above, expected, "all rows above the compact revision exist");
     }
 }
 
@@ -330,7 +329,7 @@ fn all_rows(pin: &Pin) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     loop {
         let from = rows.last().map_or((0, 0), |row| (row.main, row.sub + 1));
-        let more = pin.history(from, 7).expect("the store was not replaced");
+        let more = pin.history(from, 7).unwrap();
         if more.is_empty() {
             return rows;
         }

@@ -1,4 +1,4 @@
-//! One test a rule.
+//! Unit tests of the MVCC store, one rule per test.
 
 use std::convert::Infallible;
 
@@ -21,33 +21,27 @@ fn rows(store: &Store) -> Vec<(i64, i64, bool)> {
 fn restored(rows: Vec<Row>, scheduled: Option<i64>, finished: Option<i64>) -> Store {
     let rows = rows.into_iter().map(Ok::<_, Infallible>);
     Store::restore(rows, scheduled.map(Revision), finished.map(Revision))
-        .expect("good rows")
+        .unwrap()
         .0
 }
 
 #[test]
 fn hash_kv_matches_etcd_test_vectors() {
     let mut store = Store::new();
-    let hash = |store: &Store| {
-        store
-            .view()
-            .hash_kv(Revision(0))
-            .expect("the current revision")
-            .hash
-    };
+    let hash = |store: &Store| store.view().hash_kv(Revision(0)).unwrap().hash;
     assert_eq!(hash(&store), 1_084_519_789);
     put(&mut store, "foo", "bar");
     assert_eq!(hash(&store), 3_305_255_506);
     delete(&mut store, "foo");
     assert_eq!(hash(&store), 2_489_925_301);
-    let first = store.view().hash_kv(Revision(2)).expect("an old revision");
+    let first = store.view().hash_kv(Revision(2)).unwrap();
     assert_eq!(
         (first.hash, first.compact_revision, first.hash_revision),
         (3_305_255_506, Revision(-1), Revision(2))
     );
 }
 
-/// Hashes that etcd 3.7.1 gave for the same puts, deletions and compactions.
+/// The expected hashes come from etcd 3.7.1 after the same puts, deletes and compactions.
 #[test]
 fn hash_kv_matches_etcd_before_and_after_compactions() {
     let mut store = Store::new();
@@ -59,7 +53,7 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     delete(&mut store, "a");
     let check = |store: &Store, expected: &[(i64, u32, i64)]| {
         for (revision, hash, compact_revision) in expected {
-            let actual = store.view().hash_kv(Revision(*revision)).expect("readable");
+            let actual = store.view().hash_kv(Revision(*revision)).unwrap();
             assert_eq!(
                 (actual.hash, actual.compact_revision.0),
                 (*hash, *compact_revision),
@@ -104,12 +98,19 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     let view = store.view();
     let kept = view.compaction_hashes().into_iter();
     let kept: Vec<_> = kept.map(|hash| hash.hash_revision.0).collect();
-    assert_eq!(kept, [5, 7], "the one that left no key is not compared");
+    assert_eq!(
+        kept,
+        [5, 7],
+        "the hash of a compaction that left no key is omitted"
+    );
     assert!(
         !view.is_hash_comparable_at(Revision(8)),
-        "nor is that revision"
+        "no key exists at revision 8"
     );
-    assert!(!view.is_hash_comparable_at(Revision(7)), "it is compacted");
+    assert!(
+        !view.is_hash_comparable_at(Revision(7)),
+        "revision 7 is compacted"
+    );
     put(&mut store, "d", "x");
     check(&store, &[(0, 2_303_155_821, 8)]);
     assert!(store.view().is_hash_comparable_at(Revision(9)));
@@ -123,19 +124,19 @@ fn first_write_makes_revision_2_and_versions_start_over_after_a_delete() {
     assert_eq!(
         put(&mut store, "k", "1"),
         Revision(3),
-        "an equal value is a change too"
+        "writing the same value creates a revision"
     );
-    let kv = store.get(b"k").expect("put");
+    let kv = store.get(b"k").unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
     assert_eq!(delete(&mut store, "k"), Revision(4));
     assert_eq!(
         delete(&mut store, "k"),
         Revision(4),
-        "deleting nothing is no revision"
+        "deleting a missing key creates no revision"
     );
     assert_eq!(store.get(b"k"), None);
     put(&mut store, "k", "2");
-    let kv = store.get(b"k").expect("put");
+    let kv = store.get(b"k").unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
 }
 
@@ -159,7 +160,7 @@ fn sub_revisions_count_changes_in_order() {
         ]
     );
     assert_eq!(
-        keys(&store.view().range(&range(b"\0", b"\0")).expect("readable")),
+        keys(&store.view().range(&range(b"\0", b"\0")).unwrap()),
         ["a"]
     );
 }
@@ -195,7 +196,7 @@ fn compaction_errors_match_etcd() {
     assert_eq!(
         store.view().compact_revision(),
         Revision(2),
-        "the boundary moves at once"
+        "the compact revision advances immediately"
     );
 }
 
@@ -204,7 +205,7 @@ fn reads_at_the_compact_revision_work_and_below_it_do_not() {
     let mut store = Store::new();
     put(&mut store, "k", "1");
     put(&mut store, "k", "2");
-    store.compact(Revision(3)).expect("an old revision");
+    store.compact(Revision(3)).unwrap();
     let at = |revision| {
         store.view().range(&pb::RangeRequest {
             revision,
@@ -212,9 +213,9 @@ fn reads_at_the_compact_revision_work_and_below_it_do_not() {
         })
     };
     assert_eq!(at(2), Err(RequestError::Compacted));
-    assert_eq!(&at(3).expect("the boundary").kvs[0].value[..], b"2");
+    assert_eq!(&at(3).unwrap().kvs[0].value[..], b"2");
     assert_eq!(at(4), Err(RequestError::FutureRev));
-    assert_eq!(&at(-7).expect("the current one").kvs[0].value[..], b"2");
+    assert_eq!(&at(-7).unwrap().kvs[0].value[..], b"2");
 }
 
 #[test]
@@ -253,7 +254,7 @@ fn lone_tombstone_is_restored_into_the_index() {
     assert_eq!(
         rows(&store),
         [(4, 0, false)],
-        "and compacted away by the next compaction"
+        "the next compaction removes the tombstone"
     );
 }
 
@@ -271,7 +272,7 @@ fn revision_bump_row_is_restored_but_invisible() {
     let mut store = restored(rows, Some(1_000), None);
     assert_eq!(store.revision(), Revision(1_000));
     while !store.compact_step(10) {}
-    let all = store.view().range(&range(b"\0", b"\0")).expect("readable");
+    let all = store.view().range(&range(b"\0", b"\0")).unwrap();
     assert_eq!((keys(&all), all.count), (vec!["k".to_owned()], 1));
     assert_eq!(put(&mut store, "k", "2"), Revision(1_001));
 }
@@ -308,7 +309,7 @@ fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
         keys_only: true,
         ..range(b"a", b"z")
     };
-    let plain = store.view().range(&request).expect("readable").kvs;
+    let plain = store.view().range(&request).unwrap().kvs;
     assert!(
         plain
             .iter()
@@ -318,7 +319,7 @@ fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
         sort_target: 4,
         ..request
     };
-    let sorted = store.view().range(&by_value).expect("readable");
+    let sorted = store.view().range(&by_value).unwrap();
     assert_eq!(keys(&sorted), ["b", "a"]);
     assert!(
         sorted
@@ -339,7 +340,7 @@ fn limit_applies_after_sorting_when_sort_order_is_none() {
         sort_target: 4,
         ..range(b"a", b"z")
     };
-    let unordered = store.view().range(&request).expect("readable");
+    let unordered = store.view().range(&request).unwrap();
     assert_eq!(
         (keys(&unordered), unordered.more, unordered.count),
         (vec!["c".to_owned()], true, 3)
@@ -348,10 +349,7 @@ fn limit_applies_after_sorting_when_sort_order_is_none() {
         sort_order: 1,
         ..request
     };
-    assert_eq!(
-        keys(&store.view().range(&ascending).expect("readable")),
-        ["c"]
-    );
+    assert_eq!(keys(&store.view().range(&ascending).unwrap()), ["c"]);
 }
 
 #[test]
@@ -365,11 +363,12 @@ fn existing_views_see_a_replaced_store() {
     put(&mut other, "new", "2");
     store.replace(other);
     assert_eq!(view.revision(), Revision(3));
+    assert_eq!(keys(&view.range(&range(b"\0", b"\0")).unwrap()), ["new"]);
     assert_eq!(
-        keys(&view.range(&range(b"\0", b"\0")).expect("readable")),
-        ["new"]
+        pin.history((0, 0), 10),
+        None,
+        "replacing the store invalidates the pin"
     );
-    assert_eq!(pin.history((0, 0), 10), None, "the pinned store is gone");
     drop(pin);
     compact_fully(&mut store, 3);
     assert_eq!(rows(&store), [(3, 0, false)]);
@@ -393,7 +392,7 @@ fn compaction_frees_memory_and_moves_survivors() {
         store.view().memory_bytes()
     );
     assert!(store.size_bytes() < size);
-    let all = store.view().range(&range(b"\0", b"\0")).expect("readable");
+    let all = store.view().range(&range(b"\0", b"\0")).unwrap();
     assert_eq!(all.kvs.len(), 40);
     assert!(
         all.kvs
@@ -416,9 +415,9 @@ fn read_only_txn_reads_one_revision_and_rejects_negative_revisions() {
         })],
         ..pb::TxnRequest::default()
     };
-    let response = store.view().read_txn(&txn(0)).expect("readable");
+    let response = store.view().read_txn(&txn(0)).unwrap();
     assert!(response.succeeded && response.responses.len() == 1);
-    assert_eq!(response.header.expect("there is one").revision, 2);
+    assert_eq!(response.header.unwrap().revision, 2);
     assert_eq!(store.view().read_txn(&txn(3)), Err(RequestError::FutureRev));
     assert_eq!(
         store.view().read_txn(&txn(-2)),
@@ -434,10 +433,13 @@ fn compaction_reports_being_blocked_by_a_pin() {
     }
     let pin = store.view().pin();
     put(&mut store, "a", "4");
-    store.compact(Revision(5)).expect("the present revision");
+    store.compact(Revision(5)).unwrap();
     assert!(!store.is_compaction_blocked());
     assert!(!store.compact_step(10));
-    assert!(store.is_compaction_blocked(), "a step would get nowhere");
+    assert!(
+        store.is_compaction_blocked(),
+        "the pin blocks the compaction"
+    );
     drop(pin);
     while !store.compact_step(10) {}
     assert!(!store.is_compaction_blocked());
@@ -461,7 +463,7 @@ fn a_restored_store_finds_keys_of_every_length() {
     delete(&mut store, "key07");
     let restored = restored(store.view().history((0, 0), usize::MAX), None, None);
     restored.check();
-    let all = |store: &Store| store.view().range(&range(b"\0", b"\0")).expect("readable");
+    let all = |store: &Store| store.view().range(&range(b"\0", b"\0")).unwrap();
     assert_eq!(all(&restored).kvs.len(), 4 * 31 - 1);
     assert_eq!(all(&restored), all(&store));
 }

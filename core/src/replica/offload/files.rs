@@ -1,4 +1,5 @@
-//! The files that lend values: the newest image, closed segments, and older ones as long as anybody has a value of them.
+//! The memory-mapped files that back offloaded values: the newest checkpoint, closed WAL segments,
+//! and older files that are still referenced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,29 +15,32 @@ use crate::mvcc::{BackingFile, ValueLocator};
 use crate::types::Index;
 use crate::wal::{self, ClosedSegment};
 
-/// The values of a chunk are looked for in so many segments, the last of those that it was filled from. Hardly any has more.
+/// A chunk's values are searched for in at most this many of the newest segments that it spans. Few
+/// chunks span more.
 const SEGMENTS_MAX: usize = 4;
 
-/// What is known of the disk, as of the last look.
+/// The checkpoint and WAL segments that were on disk at the last refresh.
 #[derive(Debug)]
 pub(super) struct BackingFiles<D> {
     disk: D,
     log: wal::Options,
     pub(super) value_bytes_min: usize,
-    /// The newest `.snap` file, which comes after its image; none before the first look.
+    /// The name of the newest `.snap` file, which is written after its checkpoint. `None` before
+    /// the first refresh.
     snap: Option<String>,
     checkpoint: Option<(Lookup, Arc<BackingFile>)>,
     closed: Vec<ClosedSegment>,
-    /// Those of them that the values may be in which are asked for now.
+    /// The closed segments that may contain the values currently being offloaded.
     candidates: Vec<ClosedSegment>,
-    /// Those that were read last.
+    /// The most recently indexed segments.
     indexed: VecDeque<IndexedSegment>,
-    /// All that are mapped, oldest first, each with its last entry. The last reference is always this one: to unmap a file
-    /// that has no name any more frees its space, which no writer or reader is to wait for.
+    /// All mapped files, oldest first, each with its last entry's index. This list always holds the
+    /// last reference, because unmapping a deleted file frees its disk space, which must not block
+    /// a reader or writer.
     mapped: Vec<(Index, Arc<BackingFile>)>,
 }
 
-/// The long values in a segment, by length and checksum.
+/// An index of the large values in a WAL segment, keyed by length and checksum.
 #[derive(Debug)]
 struct IndexedSegment {
     closed: ClosedSegment,
@@ -74,13 +78,13 @@ impl<D: Disk> BackingFiles<D> {
             .map(|(checkpoint, _)| checkpoint.index)
     }
 
-    /// The last entry whose values they have.
+    /// Returns the last log index that the checkpoint or a closed segment covers.
     pub(super) fn last(&self) -> Option<Index> {
         let wal_last = self.closed.last().map(|segment| segment.last);
         wal_last.max(self.checkpoint_index())
     }
 
-    /// Whether any still lends of which the image has all values.
+    /// Whether a file still backs values although the newest checkpoint covers all of its entries.
     pub(super) fn has_outdated(&self) -> bool {
         let Some((checkpoint, newest)) = &self.checkpoint else {
             return false;
@@ -89,25 +93,25 @@ impl<D: Disk> BackingFiles<D> {
         in_use.any(|(last, source)| *last <= checkpoint.index && !Arc::ptr_eq(source, newest))
     }
 
-    /// Gives back the memory of what was read.
+    /// Releases the resident pages of all mapped files.
     pub(super) fn release(&self) {
         self.mapped.iter().for_each(|(_, source)| source.release());
     }
 
-    /// Looks what is on the disk; whether there is a new image.
+    /// Rescans the disk and unmaps some unused files. Returns whether there is a new checkpoint.
     pub(super) fn refresh(&mut self) -> bool {
         self.closed = wal::closed_segments(&self.disk, &self.log).unwrap_or_default();
         let is_new = self.open_new_checkpoint().is_some();
         let index = self.checkpoint_index();
         self.indexed.retain(|it| Some(it.closed.last) > index);
-        // A few at a time: a device that is told of much free space does nothing else meanwhile.
+        // Unmap a few files at a time, because freeing much space at once can stall the device.
         let unmap_max = self.mapped.len().div_ceil(8);
         let unused = self.mapped.extract_if(.., |it| !is_in_use(&it.1));
         unused.take(unmap_max).for_each(drop);
         is_new
     }
 
-    /// The places in the image alone.
+    /// Returns a value locator that searches only the checkpoint.
     pub(super) fn checkpoint_only(&self) -> impl ValueLocator {
         CheckpointOnly(self.checkpoint.as_ref())
     }
@@ -119,7 +123,7 @@ impl<D: Disk> BackingFiles<D> {
         Some(newest.unwrap_or_default())
     }
 
-    /// `None` unless there is a new one.
+    /// Maps the checkpoint if it has changed. Returns `None` if it is unchanged or unreadable.
     fn open_new_checkpoint(&mut self) -> Option<()> {
         let newest = self.newest_snap()?;
         if self.snap.as_ref() == Some(&newest) {
@@ -162,7 +166,8 @@ impl<D: Disk> BackingFiles<D> {
 
 impl<D: Disk> ValueLocator for BackingFiles<D> {
     fn select_entries(&mut self, first: Index, last: Index) {
-        // What the image has is not taken from a segment, which may be purged at any time.
+        // Skip the entries that the checkpoint covers, because their segments may be purged at any
+        // time.
         let first = first.max(self.checkpoint_index().map_or(first, Index::next));
         let overlaps = |it: &&ClosedSegment| first <= last && it.first <= last && it.last >= first;
         let overlapping = self.closed.iter().rev().filter(overlaps).take(SEGMENTS_MAX);
@@ -216,7 +221,7 @@ fn put_at(
     Some((checkpoint.get_put(main, sub)?, source))
 }
 
-/// Whether anybody has it besides [`Files::mapped`].
+/// Whether anything besides [`BackingFiles::mapped`] references `source`.
 fn is_in_use(source: &Arc<BackingFile>) -> bool {
     Arc::strong_count(source) > 1
 }
@@ -225,7 +230,7 @@ fn fingerprint(value: &[u8]) -> (usize, u32) {
     (value.len(), crc32c::crc32c(value))
 }
 
-/// The values that a request may put.
+/// Returns the values of all puts in a request, including both branches of nested transactions.
 fn values_of(request: pb::InternalRaftRequest) -> impl Iterator<Item = Bytes> {
     let put = request.put.map(Request::RequestPut);
     let txn = request.txn.map(Request::RequestTxn);

@@ -1,11 +1,13 @@
-//! Long values that do not compress are read from the member's own files, so that they take no memory.
+//! File-backed values: offloads large, incompressible values from the heap to the memory-mapped WAL
+//! and checkpoint.
 //!
 //! ```text
-//!   put ─► in memory ─► its segment is closed ─► lent by the segment ─► a checkpoint ─► lent by the image ─► by the next ...
+//!   put ─► heap ─► closed WAL segment ─► checkpoint ─► next checkpoint ─► ...
 //! ```
 //!
-//! Nothing is written for this, and no answer depends on it. A file that was purged or replaced keeps its space until its
-//! values have moved on. A file that cannot be read lends nothing: whoever needs it for more will say so.
+//! Offloading writes nothing and never affects a response. A purged or replaced file keeps its disk
+//! space until its values have moved to a newer file. An unreadable file is skipped, and the error
+//! is left to code that depends on that file.
 
 mod files;
 #[cfg(test)]
@@ -16,23 +18,24 @@ use crate::disk::Disk;
 use crate::mvcc::{OffloadHandle, Relocator, View};
 use crate::wal;
 
-/// The newest of such values stay in memory, as all of them do in most stores.
+/// The newest incompressible values stay on the heap up to this total. Most stores never exceed it.
 const RESIDENT_BYTES: usize = 32 << 20;
 
-/// After so many looks what readers have brought into memory is given back, and old files that still lend are seen to.
+/// The number of polls between cleanups, which release the mapped pages that readers touched and
+/// move values out of outdated files.
 const CLEANUP_POLLS: u64 = 20;
 
-/// Finds places in files for the values of a store. A driver calls it on whatever thread it likes, beside a
-/// [`Packer`](crate::mvcc::Packer), which finds out what does not compress.
+/// Replaces a store's incompressible values with references into its files. A driver may run it on
+/// any thread, alongside the background compressor, which identifies those values.
 #[derive(Debug)]
 pub struct Offloader<D> {
     offloads: OffloadHandle,
     files: BackingFiles<D>,
     resident_bytes: usize,
-    /// Where the walk goes on that moves values to the newest image.
+    /// The position of the running scan that moves values to the newest checkpoint.
     scan_cursor: Option<usize>,
     polls: u64,
-    /// Whether it has read files since the last look.
+    /// Whether any mapped file was read since the last poll.
     has_read: bool,
     relocator: Relocator,
     /// The newest `.snap` file, while responses are open. A change indicates a new checkpoint.
@@ -40,7 +43,7 @@ pub struct Offloader<D> {
 }
 
 impl<D: Disk> Offloader<D> {
-    /// One for the store of the member that has this disk and log.
+    /// Creates an offloader for the store behind `view`, whose files are on `disk`.
     pub fn new(view: &View, disk: D, log: wal::Options) -> Self {
         let offloads = view.offload_handle();
         Self {
@@ -55,14 +58,15 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Makes it lend every value that it can, however short or new: so that a small store in a test has such, too.
+    /// Offloads every eligible value regardless of size or age, so that small test stores have
+    /// file-backed values too.
     pub fn eager(mut self) -> Self {
         (self.offloads.value_bytes_min, self.files.value_bytes_min) = (1, 1);
         self.resident_bytes = 0;
         self
     }
 
-    /// Looks which files there are, and lets go of old ones. To be called a few times a second.
+    /// Refreshes the list of files and unmaps unused ones. Call a few times per second.
     pub fn poll(&mut self) {
         self.check_responses();
         if !self.is_over_budget() && self.files.is_unused() {
@@ -74,7 +78,8 @@ impl<D: Disk> Offloader<D> {
             self.files.release();
         }
         let has_new_checkpoint = self.files.refresh();
-        // A compaction may have moved a row behind the last walk.
+        // Rescan on cleanup too, because a compaction may have moved a row behind the last scan's
+        // cursor.
         if has_new_checkpoint
             || is_cleanup_due && self.scan_cursor.is_none() && self.files.has_outdated()
         {
@@ -82,14 +87,15 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Finds places for the values of one chunk: under a millisecond, but some more for the first of a segment. Returns
-    /// whether there may be more to do before the next look.
+    /// Offloads the values of one chunk, which takes under a millisecond unless a new segment must
+    /// be indexed. Returns whether more work may remain before the next poll.
     pub fn step(&mut self) -> bool {
         let last = self.files.last().filter(|_| self.is_over_budget());
         let Self {
             offloads, files, ..
         } = self;
-        // Both: neither memory nor old files are to wait for the other.
+        // Advance both tasks, so that freeing memory and freeing old files do not starve each
+        // other.
         let has_offloaded = last.is_some_and(|last| offloads.offload_next(last, files));
         let scan = self.scan_cursor.zip(files.checkpoint_index());
         self.scan_cursor = scan.and_then(|(from, until)| {

@@ -1,15 +1,15 @@
-//! Crashes at every step, with everything that a power loss may do.
+//! Model-based crash tests: the WAL must recover from a crash or power loss at any step.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// What recovery shows of a log.
+/// The state that recovery returns, in a form that can be compared with the model.
 #[derive(Clone, Debug, PartialEq)]
 struct LogState {
     hard_state: HardState,
     begin: u64,
-    /// Index, term and payload of the entries after `begin`.
+    /// The index, term and payload of each entry after `begin`.
     entries: Vec<(u64, u64, Vec<u8>)>,
 }
 
@@ -27,15 +27,15 @@ impl LogState {
     }
 }
 
-/// The plain model: what the log means after each record, and how far it was synced.
+/// A reference model of the WAL, which tracks the expected state after each record.
 #[derive(Clone, Debug, Default)]
 struct Model {
     hard_state: HardState,
     snapshots: Vec<u64>,
     entries: std::collections::BTreeMap<u64, (u64, Vec<u8>)>,
-    /// What was to be seen after each record.
+    /// The expected recovery result after each record.
     history: Vec<LogState>,
-    /// How much of the history is safe.
+    /// The number of states in `history` that have been synced.
     synced: usize,
 }
 
@@ -106,20 +106,25 @@ impl Model {
         }
     }
 
-    /// A snapshot record alone shows nothing new.
+    /// Repeats the previous state, because an uncommitted snapshot record does not affect recovery.
     fn record_unchanged(&mut self) {
         let before = self.history.last().unwrap().clone();
         self.history.push(before);
     }
 
-    /// Checks what a crash left against what was promised, and goes on from there.
+    /// Asserts that the recovered state is in the history and includes all synced records, then
+    /// resets the model to that state.
     fn check_recovery(&mut self, observed: &LogState) {
         let found = self.history.iter().rposition(|past| past == observed);
-        let found =
-            found.unwrap_or_else(|| panic!("never was: {observed:?}\nof {:#?}", self.history));
+        let found = found.unwrap_or_else(|| {
+            panic!(
+                "the recovered state never existed: {observed:?}\nhistory: {:#?}",
+                self.history
+            )
+        });
         assert!(
             found + 1 >= self.synced || self.history[self.synced - 1] == *observed,
-            "synced records are lost: {} of {}",
+            "synced records were lost: recovered {} of {}",
             found + 1,
             self.synced
         );
@@ -136,26 +141,27 @@ impl Model {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Entries that begin `back` before the end, with payloads of these sizes; then perhaps a commit.
+    /// Appends entries with payloads of the given `sizes`, overwriting up to `back` existing
+    /// entries, and optionally advances the commit index.
     Append {
         back: u64,
         sizes: Vec<usize>,
         zeros: bool,
         commit: bool,
     },
-    /// A snapshot record at the commit index.
+    /// Appends a snapshot record at the commit index.
     Checkpoint,
-    /// A snapshot from a leader, this far ahead.
+    /// Installs a leader's snapshot that is `ahead` entries past the end of the log.
     Install {
         ahead: u64,
         entries: bool,
     },
     Flush,
     Sync,
-    /// The sync fails, and so the process ends; nothing else is wrong with the disk.
+    /// Fails one fsync, after which the process exits. The disk is otherwise healthy.
     FailSync(u64),
     Purge,
-    /// The process ends.
+    /// Kills the process, without a power loss.
     Kill,
     PowerLoss(u64),
 }
@@ -189,7 +195,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..40)
 }
 
-/// A log, its model, and the disk that they stand for.
+/// A WAL under test, with its disk and its reference model.
 struct Harness {
     disk: TestDisk,
     wal: Wal<TestDisk>,
@@ -288,7 +294,7 @@ impl Harness {
             Step::FailSync(seed) => {
                 self.disk.fail_sync(Random(*seed));
                 if self.wal.sync().is_ok() {
-                    self.model.synced = self.model.history.len(); // There was nothing to sync.
+                    self.model.synced = self.model.history.len(); // Nothing needed syncing.
                 }
                 self.crash(None);
             }
@@ -310,7 +316,7 @@ impl Harness {
         let recovered = reopen(&self.disk, self.segment_bytes).unwrap();
         self.model
             .check_recovery(&LogState::from_recovered(&recovered));
-        // What was recovered is safe: a second power loss at once takes nothing away.
+        // Recovered data must be durable: an immediate power loss must not change it.
         let again = reopen(&self.disk.power_loss(&mut Random(7)), self.segment_bytes).unwrap();
         assert_eq!(
             LogState::from_recovered(&again),
@@ -400,7 +406,7 @@ fn recovers_from_a_crash_at_every_disk_operation() {
                 let before = harness.model.clone();
                 let result = harness.run(step);
                 if result.is_err() && matches!(step, Step::Append { .. } | Step::Install { .. }) {
-                    harness.model = before; // Nothing of it was encoded: the segment could not be cut.
+                    harness.model = before; // The rollover failed first.
                 }
                 result.is_err()
             });
@@ -435,7 +441,7 @@ fn creation_is_atomic_under_power_loss() {
     }
 }
 
-/// The process ended before it synced, and the next one finds in the page cache what the disk does not have.
+/// The process crashes before an fsync, so recovery reads data that is only in the page cache.
 #[test]
 fn recovered_entries_and_tail_repair_are_durable() {
     let disk = TestDisk::default();
@@ -453,7 +459,7 @@ fn recovered_entries_and_tail_repair_are_durable() {
     wal.flush().unwrap();
     let path = wal.segments[0].path.clone();
     drop(wal);
-    // The end of the last entry never came; what had stood behind it did.
+    // Simulate a torn write: one sector of the last entry is lost, but later sectors survive.
     let mut file = crate::disk::Disk::open(&mut disk.clone(), &path).unwrap();
     crate::disk::DiskFile::write_at(&mut file, 1024, &[0; 512]).unwrap();
     let recovered = reopen(&disk, 8192).unwrap();

@@ -1,4 +1,4 @@
-//! Damage that no power loss makes, and torn tails that look like it.
+//! Tests that recovery distinguishes corruption from torn writes.
 
 use std::ops::Range;
 
@@ -10,12 +10,13 @@ use crate::disk::Disk;
 use crate::wal::frame;
 use crate::wal::record::Encoder;
 
-/// A synced log in several segments, one batch a write.
+/// A fully synced WAL of several segments, with one write per batch.
 struct SyncedWal {
     segment_bytes: u64,
     files: Vec<(String, Vec<u8>)>,
     entries: Vec<Entry>,
-    /// Where the last batch begins in the last segment, and how many entries come before it.
+    /// The offset of the last batch in the last segment, and the number of entries before that
+    /// batch.
     last_batch: (usize, usize),
 }
 
@@ -47,7 +48,7 @@ fn synced_wal(segment_bytes: u64, segments: usize, payload: &[u8]) -> SyncedWal 
 }
 
 impl SyncedWal {
-    /// Recovers the log with one file changed.
+    /// Recovers the WAL with segment number `at` replaced by `bytes`.
     fn recover_with(&self, at: usize, bytes: &[u8]) -> Result<Recovered<TestDisk>, WalError> {
         let disk = TestDisk::default();
         disk.clone().make_directory("member/wal").unwrap();
@@ -57,8 +58,9 @@ impl SyncedWal {
         reopen(&disk, self.segment_bytes)
     }
 
-    /// Checks that a change of `range` in the file number `at` is refused or does not matter. Only where it hits the
-    /// last batch of all, which nothing else proves to be synced, may it pass for a torn tail.
+    /// Asserts that corrupting `range` in segment number `at` is either detected or harmless. Only
+    /// corruption in the final batch may be treated as a torn tail, because no later record proves
+    /// that the batch was synced.
     fn check(&self, at: usize, range: Range<usize>, bytes: &[u8], description: &str) {
         let description = format!("{description} in {range:?} of {}", self.files[at].0);
         let is_last = at + 1 == self.files.len();
@@ -74,7 +76,7 @@ impl SyncedWal {
             Ok(recovered) => {
                 assert!(
                     is_last && range.end > self.last_batch.0,
-                    "{description}: entries are lost in silence"
+                    "{description}: entries were silently lost"
                 );
                 assert!(
                     range.start < self.last_batch.0 || recovered.entries.len() >= self.last_batch.1,
@@ -120,7 +122,7 @@ fn lost_sector_never_silently_drops_synced_entries() {
 fn bit_flip_in_the_last_batch_is_not_a_torn_write() {
     let log = synced_wal(4096, 1, &[b'x'; 900]);
     let (path, good) = log.files.last().unwrap();
-    let start = log.last_batch.0 + 200; // In the payload of the batch's first entry.
+    let start = log.last_batch.0 + 200; // Inside the first entry's payload.
     for at in start..start + 600 {
         let mut bytes = good.clone();
         bytes[at] ^= 4;
@@ -149,7 +151,8 @@ fn truncated_segment_is_rejected_unless_it_is_the_last() {
     }
 }
 
-/// A file system or a copy need not stop at the end of a sector, nor need a writer that is killed.
+/// A file system, a file copy or a killed writer can stop at any byte, not just at a sector
+/// boundary.
 #[test]
 fn last_write_truncated_at_any_byte_is_recoverable() {
     let log = synced_wal(2048, 2, &[b'x'; 300]);
@@ -195,7 +198,7 @@ fn missing_and_foreign_segments_are_rejected() {
             }
         }
         let Err(WalError::Damaged(damage)) = reopen(&disk, 2048) else {
-            panic!("accepted")
+            panic!("recovery accepted a corrupt WAL")
         };
         assert_eq!(damage.path, log.files[missing + 1].0);
     }
@@ -252,11 +255,11 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
             bytes
         };
 
-        // Never synced: the sectors behind the hole survived by chance.
+        // Before the sync, the hole is a torn write: the later sectors survived by chance.
         let torn = disk.copy();
         torn.put(&path, &punched(&disk.bytes(&path)));
         let recovered = reopen(&torn, 8192).unwrap();
-        let repair = recovered.repair.clone().expect("a tail was cut");
+        let repair = recovered.repair.clone().unwrap();
         assert_eq!(repair.path, path);
         assert!(repair.offset as usize <= hole + 512 && repair.bytes > 0);
         assert!(recovered.wal.last_index() >= Index(1) && recovered.wal.last_index() < Index(8));
@@ -270,7 +273,7 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
         drop(recovered);
         assert_eq!(reopen(&torn, 8192).unwrap().repair, None);
 
-        // Synced, which the next batch proves: the sector was lost later.
+        // Once the next batch proves that the data was synced, the same hole is corruption.
         wal.sync().unwrap();
         wal.append(&write(vec![entry(1, 9, b"next batch")], None))
             .unwrap();
@@ -278,18 +281,18 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
         let corrupted = disk.copy();
         corrupted.put(&path, &punched(&disk.bytes(&path)));
         let Err(WalError::Damaged(damage)) = reopen(&corrupted, 8192) else {
-            panic!("accepted")
+            panic!("recovery accepted a corrupt WAL")
         };
         assert!(damage.found.contains("had been fsynced"), "{damage}");
         assert_eq!(
             corrupted.bytes(&path),
             punched(&disk.bytes(&path)),
-            "nothing was changed"
+            "recovery must not modify a corrupt segment"
         );
     }
 }
 
-/// A log of one segment with these frames in it, written by somebody else.
+/// Returns a disk with a single-segment WAL that `records` encodes directly, bypassing the writer.
 fn raw_wal(records: impl FnOnce(&mut Encoder)) -> TestDisk {
     let mut encoder = Encoder::new(0);
     encoder.crc_record();
@@ -307,7 +310,8 @@ fn raw_wal(records: impl FnOnce(&mut Encoder)) -> TestDisk {
 
 #[test]
 fn recovery_ignores_an_uncommitted_snapshot_record() {
-    // etcd writes the snapshot record, then entries, then the hard state that commits them. Ended before that:
+    // etcd writes the snapshot record, then entries, then the hard state that commits them.
+    // Simulate a crash before the hard state.
     let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.hard_state(&state(1, 1));
@@ -319,7 +323,7 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
     assert_eq!(indexes(&recovered.entries), [1]);
     assert!(
         recovered.repair.is_some(),
-        "the entry cannot stay: nobody could read past it"
+        "the entry after the uncommitted snapshot must be truncated"
     );
     recovered
         .wal
@@ -329,7 +333,8 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
     drop(recovered);
     assert_eq!(indexes(&reopen(&disk, 4096).unwrap().entries), [1, 2]);
 
-    // Ended right after the record. It must not come to hold later, when the log has grown past it another way.
+    // Simulate a crash right after the snapshot record. The record must not take effect later, when
+    // ordinary appends pass its index.
     let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.hard_state(&state(1, 1));
@@ -345,7 +350,8 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
     drop(recovered);
     assert_eq!(reopen(&disk, 4096).unwrap().snapshots.len(), 1);
 
-    // The same with the hard state, and with the log going on as if there were no snapshot record.
+    // A snapshot record takes effect if a hard state commits it, and is ignored if later entries
+    // continue the old log.
     let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.snapshot(&snapshot(9, 2));
@@ -383,7 +389,7 @@ fn inconsistent_wal_is_rejected() {
         (commit_ahead, "up to the commit index 2"),
     ] {
         let Err(WalError::Damaged(damage)) = reopen(&disk, 4096) else {
-            panic!("accepted: {expected}")
+            panic!("recovery accepted an inconsistent WAL: {expected}")
         };
         assert!(damage.expected.contains(expected), "{damage}");
     }
@@ -412,7 +418,7 @@ proptest! {
         }
     }
 
-    /// Frames and checksums are right, but what they say need not make sense.
+    /// Generates records with valid framing and checksums but arbitrary content.
     #[test]
     fn arbitrary_wal_is_rejected_or_appendable(
         records in prop::collection::vec((0..10_u8, prop_oneof![0..8_u64, any::<u64>()], prop_oneof![0..4_u64, any::<u64>()]), 0..20),

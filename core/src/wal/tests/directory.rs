@@ -1,4 +1,5 @@
-//! The WAL in a directory that an operator also uses, and on a disk that runs out of space.
+//! Tests of the WAL in a directory that an operator also uses, and on a disk that runs out of
+//! space.
 
 use std::ops::RangeInclusive;
 
@@ -38,7 +39,7 @@ fn assert_only_segments(disk: &TestDisk) {
     assert!(paths.iter().all(|path| path.ends_with(".wal")), "{paths:?}");
 }
 
-/// Entries 1 to 60 in about a dozen segments, with a checkpoint at 40.
+/// Returns a WAL with entries 1 to 60 in about a dozen segments, and a checkpoint at index 40.
 fn checkpointed() -> (TestDisk, Wal<TestDisk>) {
     let disk = TestDisk::default();
     let mut wal = create(&disk, SEGMENT_BYTES);
@@ -73,7 +74,7 @@ fn a_failure_at_any_step_leaves_no_temporary_file() {
         let mut wal = Wal::create(disk.clone(), options(SEGMENT_BYTES), METADATA)?;
         // The first rollover allocates its own segment, the second uses a preallocated one.
         append(&mut wal, 1..=8)?;
-        let request = wal.needs_segment().expect("the segment is half full");
+        let request = wal.needs_segment().unwrap();
         wal.supply_segment(request.make(&mut disk.clone())?);
         append(&mut wal, 9..=12)
     };

@@ -1,7 +1,7 @@
-//! A disk in memory that keeps the promises of [`Disk`] and not one more.
+//! An in-memory test disk that provides only the durability that [`Disk`] guarantees.
 //!
-//! On a power loss each sector falls back, by itself, to any version it had since its last sync; each directory to
-//! any version it had since its own; a file's length to the synced or the latest one.
+//! On a power loss, each sector and each directory independently reverts to any version that it has
+//! had since its last sync. A file's length becomes either the synced or the latest length.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::wal::frame::SECTOR_BYTES;
 
-/// A handle; clones see the same disk.
+/// A handle to an in-memory disk. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TestDisk(Rc<RefCell<State>>);
 
@@ -20,17 +20,17 @@ pub(crate) struct TestDisk(Rc<RefCell<State>>);
 struct State {
     nodes: Vec<Node>,
     root: Directory,
-    /// Operations that change something, so far.
+    /// The number of mutating operations so far.
     operations: usize,
-    /// From this operation on, everything fails.
+    /// The number of the operation from which all operations fail.
     fail_from: Option<usize>,
-    /// Only this operation fails, as on a full disk.
+    /// The number of a single operation that fails with a disk-full error.
     fail_once: Option<usize>,
     /// How many retries [`Disk::wait_for_space`] allows.
     retries_max: u32,
-    /// Every buffer that a read has returned, standing in for memory maps.
+    /// The buffers that reads have returned, which model memory maps.
     maps: Vec<Bytes>,
-    /// The next sync of a file fails, with this draw of what it wrote.
+    /// If set, the next file sync fails, and this generator chooses which writes reach the disk.
     fail_sync: Option<Random>,
 }
 
@@ -43,9 +43,9 @@ enum Node {
 #[derive(Clone, Debug, Default)]
 struct Directory {
     names: BTreeMap<String, usize>,
-    /// All versions since the last sync, oldest (the synced one) first, the present one excluded.
+    /// The earlier versions of `names` since the last sync, starting with the synced one.
     versions: Vec<BTreeMap<String, usize>>,
-    /// What was removed since the last sync. Each may come back, whatever else does.
+    /// The entries removed since the last sync. Each may independently reappear after a power loss.
     removed: Vec<(String, usize)>,
 }
 
@@ -53,14 +53,15 @@ struct Directory {
 struct File {
     bytes: Vec<u8>,
     synced_length: usize,
-    /// For each sector written since the last sync: its versions, the synced one first, the present one excluded.
+    /// The earlier versions of each sector written since the last sync, starting with the synced
+    /// one.
     versions: BTreeMap<usize, Vec<Vec<u8>>>,
-    /// Sectors that a failed sync did not write, with what the platter holds. The page cache has the present version
-    /// and takes it for clean.
+    /// The durable content of the sectors that a failed fsync did not write. The page cache holds
+    /// newer data for them, but considers it clean.
     unwritten: BTreeMap<usize, Vec<u8>>,
 }
 
-/// A small generator; tests need no better one.
+/// A linear congruential random number generator, which is good enough for tests.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(pub(crate) u64);
 
@@ -150,7 +151,7 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 impl TestDisk {
-    /// What is left after a power loss: a new disk.
+    /// Returns a new disk with the state that survives a power loss.
     pub(crate) fn power_loss(&self, random: &mut Random) -> Self {
         let state = self.0.borrow();
         let nodes = state
@@ -166,7 +167,7 @@ impl TestDisk {
         })))
     }
 
-    /// A copy that later writes do not change.
+    /// Returns an independent copy of the disk, including unsynced data.
     pub(crate) fn copy(&self) -> Self {
         let state = self.0.borrow();
         let nodes = state.nodes.iter().map(Node::copy).collect();
@@ -177,7 +178,7 @@ impl TestDisk {
         })))
     }
 
-    /// How many operations have changed something.
+    /// Returns the number of mutating operations so far.
     pub(crate) fn operations(&self) -> usize {
         self.0.borrow().operations
     }
@@ -197,19 +198,20 @@ impl TestDisk {
         self.0.borrow_mut().retries_max = retries;
     }
 
-    /// How many of the buffers that reads have returned are still referenced.
+    /// Returns the number of buffers from earlier reads that are still referenced.
     pub(crate) fn live_maps(&self) -> usize {
         let maps = &mut self.0.borrow_mut().maps;
         maps.retain(|map| !map.is_unique());
         maps.len()
     }
 
-    /// Makes the next sync of a file fail, after which the disk takes everything for written.
+    /// Makes the next file sync fail. The dirty sectors are then marked clean, even if they were
+    /// not written.
     pub(crate) fn fail_sync(&self, random: Random) {
         self.0.borrow_mut().fail_sync = Some(random);
     }
 
-    /// The content of a file.
+    /// Returns the content of the file at `path`.
     pub(crate) fn bytes(&self, path: &str) -> Vec<u8> {
         let mut state = self.0.borrow_mut();
         let node = state.node(path).unwrap_or_else(|| panic!("no {path}"));
@@ -219,7 +221,7 @@ impl TestDisk {
         file.bytes.clone()
     }
 
-    /// Puts a file there, durably.
+    /// Durably creates a file with the given content.
     pub(crate) fn put(&self, path: &str, bytes: &[u8]) {
         let mut disk = self.clone();
         let mut file = disk.create(path, bytes.len() as u64).unwrap();
@@ -383,16 +385,12 @@ impl Disk for TestDisk {
         assert_eq!(
             split(from).0,
             split(to).0,
-            "the log renames within a directory only"
+            "the WAL renames only within a directory"
         );
         state.change(to, Some(node))?;
         let (parent, name) = split(from);
-        // One step: the version between the two never existed.
-        state
-            .directory(parent)
-            .expect("it held the name")
-            .names
-            .remove(name);
+        // A rename is atomic, so do not record the intermediate state as a version.
+        state.directory(parent).unwrap().names.remove(name);
         Ok(())
     }
 

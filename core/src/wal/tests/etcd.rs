@@ -1,4 +1,4 @@
-//! Logs that real etcds wrote (`tests/data/wal/README.md`).
+//! Compatibility tests with WAL files that etcd wrote (see `tests/data/wal/README.md`).
 
 use std::fmt::Write as _;
 use std::io::Read as _;
@@ -36,7 +36,7 @@ fn contents(bytes: &Bytes) -> Vec<RecordBody> {
     contents
 }
 
-/// A record as `etcd-dump-logs -raw` prints it, but for spaces.
+/// Formats a record as `etcd-dump-logs -raw` does, apart from whitespace.
 fn line(content: &RecordBody) -> String {
     match content {
         RecordBody::Crc(crc) => format!("CRC: {crc}"),
@@ -82,7 +82,8 @@ fn quoted(bytes: &[u8]) -> String {
     bytes.iter().map(quote).collect()
 }
 
-/// The dump's lines, with the zeros that one version prints and the other does not.
+/// Returns the lines of a compressed dump, normalized to include the zero fields that only some
+/// etcd versions print.
 fn dump_lines(compressed: &[u8]) -> Vec<String> {
     let text = String::from_utf8(gunzip(compressed)).unwrap();
     let lines = text.lines().take_while(|line| !line.starts_with("EOF"));
@@ -158,7 +159,7 @@ fn etcd_wal_can_be_recovered_and_appended_to() {
         assert_eq!(
             disk.list("member/wal").unwrap().len(),
             1,
-            "what etcd prepared is not needed"
+            "etcd's preallocated segment is removed"
         );
         recovered
             .wal

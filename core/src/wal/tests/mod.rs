@@ -1,4 +1,4 @@
-//! Tests of the log as a whole, over a small hostile disk.
+//! End-to-end WAL tests on an in-memory disk with fault injection.
 
 mod crash;
 mod damage;

@@ -1,10 +1,10 @@
-//! One entry loses its content; nothing else of the log changes.
+//! Tests that `skip_entry` removes one payload and changes nothing else in the WAL.
 
 use super::*;
 use crate::disk::Disk;
 use crate::wal::skip_entry;
 
-/// A log over several files, whose entries are `payloads`, from index 1.
+/// Returns a disk with a multi-segment WAL that has one entry per payload, starting at index 1.
 fn wal_with(payloads: &[Vec<u8>]) -> TestDisk {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 1024);

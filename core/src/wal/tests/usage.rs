@@ -1,4 +1,4 @@
-//! What callers see when nothing goes wrong, or the disk says no.
+//! Tests of the WAL's public API in normal operation and with I/O errors.
 
 use super::*;
 use crate::disk::{Disk, DiskErrorKind, DiskFile};
@@ -30,7 +30,8 @@ fn new_wal_survives_an_immediate_power_loss() {
     drop(create(&disk, 4096));
     for seed in 0..20 {
         let disk = disk.power_loss(&mut Random(seed));
-        // Its parent's name is the caller's to make durable.
+        // Syncing the `member` directory's own entry is the caller's job, so that directory may be
+        // lost.
         if !disk.list("member").unwrap().is_empty() {
             let recovered = reopen(&disk, 4096).unwrap();
             assert_eq!(recovered.metadata, METADATA);
@@ -227,7 +228,7 @@ fn purging_keeps_what_recovery_needs() {
     assert_eq!(
         wal.purge_before(Index(60), 1).unwrap(),
         0,
-        "no snapshot but the first"
+        "only the initial snapshot record exists"
     );
     let record = Write {
         snapshot: Some(snapshot(40, 1)),
@@ -364,7 +365,7 @@ fn torn_tail_is_repaired_on_a_full_disk() {
     );
 }
 
-/// A disk on which no file can be made.
+/// A disk on which creating a file always fails for lack of space.
 #[derive(Clone, Debug)]
 struct FullDisk(TestDisk);
 

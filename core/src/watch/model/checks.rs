@@ -1,4 +1,4 @@
-//! What each response must be, given all that was written.
+//! Checks each watch response against the model's complete history.
 
 use super::super::*;
 use super::world::{Client, ModelEvent, World};
@@ -12,7 +12,7 @@ impl World {
             && !client.request.filters.contains(&i32::from(tombstone))
     }
 
-    /// Whether the client has seen all that it wants up to a revision.
+    /// Whether the client has received every matching event up to `revision`.
     pub(super) fn has_received_all(&self, client: &Client, revision: i64) -> bool {
         let unseen = self.history[client.history_position..].iter();
         unseen
@@ -25,7 +25,8 @@ impl World {
         assert!(revision <= self.revision());
         if response.watch_id == NO_WATCH {
             assert!(response.events.is_empty() && !response.created && !response.canceled);
-            // A compaction may have overtaken a watch between the request and this answer.
+            // Exclude canceled watches: a compaction may cancel one between the progress request
+            // and this response.
             let is_active = |((owner, _), client): &(&(StreamId, i64), &Client)| {
                 *owner == stream && client.created && !client.canceled && !client.cancel_requested
             };
@@ -36,7 +37,7 @@ impl World {
                 );
                 assert!(
                     revision >= client.request.start_revision,
-                    "watch {id}: progress {revision} says nothing"
+                    "watch {id}: progress {revision} is below the start revision"
                 );
             }
             for (_, client) in self
@@ -44,20 +45,20 @@ impl World {
                 .iter_mut()
                 .filter(|((owner, _), client)| *owner == stream && client.created)
             {
-                assert!(client.progress_revision <= revision, "progress never falls");
+                assert!(
+                    client.progress_revision <= revision,
+                    "progress revisions never decrease"
+                );
                 assert!(
                     client.delivered <= revision,
-                    "progress is not below what came before it"
+                    "progress is not below a delivered event"
                 );
                 client.progress_revision = revision;
                 self.checks_done += 1;
             }
             return;
         }
-        let mut client = self
-            .clients
-            .remove(&(stream, response.watch_id))
-            .expect("no response of an unknown watch");
+        let mut client = self.clients.remove(&(stream, response.watch_id)).unwrap();
         if response.created {
             assert!(!client.created && !response.canceled && response.events.is_empty());
             client.created = true;
@@ -67,7 +68,7 @@ impl World {
         } else if response.events.is_empty() {
             assert!(
                 client.request.progress_notify,
-                "only who asked is told progress"
+                "only progress_notify watches get periodic progress"
             );
             assert!(
                 self.has_received_all(&client, revision)
@@ -76,14 +77,14 @@ impl World {
             assert!(client.progress_revision <= revision);
             assert!(
                 client.delivered <= revision,
-                "progress is not below what came before it"
+                "progress is not below a delivered event"
             );
             client.progress_revision = revision;
         } else {
             self.check_events(&mut client, &response);
             assert!(
                 self.has_received_all(&client, revision),
-                "the header's revision is true"
+                "all events up to the header revision were delivered"
             );
         }
         self.checks_done += 1;
@@ -102,7 +103,7 @@ impl World {
         );
         assert!(
             client.first.max(client.progress_revision + 1) < response.compact_revision,
-            "nothing it wants was compacted"
+            "the watch was canceled although its revisions were not compacted"
         );
         let since = self
             .history
@@ -110,21 +111,21 @@ impl World {
             .filter(|expected| expected.main > client.drained);
         assert!(
             client.drained == 0 || since.count() > 3,
-            "a live watch was cancelled although it read everything"
+            "a live watch was canceled although its client kept up"
         );
     }
 
     fn check_events(&self, client: &mut Client, response: &pb::WatchResponse) {
         assert!(
             client.created && !client.canceled,
-            "events only while the watch lives"
+            "events are sent only between creation and cancellation"
         );
         for event in &response.events {
             let rest = &self.history[client.history_position..];
             let skipped = rest
                 .iter()
                 .position(|expected| Self::matches_watch(client, expected))
-                .expect("no event twice");
+                .unwrap();
             let expected = &rest[skipped];
             client.history_position += skipped + 1;
             client.delivered = expected.main;
@@ -132,7 +133,7 @@ impl World {
             assert_eq!(event.r#type == 1, expected.kv.create_revision == 0);
             assert!(
                 expected.main > client.progress_revision,
-                "an event came after progress had passed it"
+                "an event arrived after a progress notification that covered it"
             );
             let compacted = self.store.compact_revision().0;
             match &event.prev_kv {
@@ -156,7 +157,7 @@ impl World {
             !rest
                 .clone()
                 .any(|expected| Self::matches_watch(client, expected)),
-            "a revision was torn apart"
+            "a revision was split across responses"
         );
     }
 }

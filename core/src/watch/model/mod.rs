@@ -1,8 +1,10 @@
-//! Random histories, watches and readers against a plain model: what is delivered is the history, filtered.
+//! Model-based property test of the watch hub: for random writes, watches and read patterns, the
+//! delivered events must equal the filtered history.
 //!
-//! The model keeps every event ever made. Each response is checked when it is pulled, for the properties that the
-//! simulator's watch checker has: filtered, ordered, unique, atomic, reliable, bookmarkable, previous values correct,
-//! created before any event, cancelled only where a compaction allows it; and in the end everything has arrived.
+//! The model records every event. Each pulled response is checked for the same properties as in the
+//! simulator's watch checker: events are filtered, ordered, unique, atomic, reliable and
+//! bookmarkable, previous values are correct, the created response precedes all events, and only a
+//! compaction cancels a watch. At the end, every event must have been delivered.
 
 mod checks;
 mod world;
@@ -12,14 +14,14 @@ use proptest::prelude::*;
 use self::world::{Client, World};
 use super::*;
 
-/// One write: the number of a key, and its value or nothing for a deletion.
+/// A key number and its new value, or `None` for a delete.
 type Write = (u8, Option<u8>);
 
-/// What a replicated entry does.
+/// The operation in a Raft entry.
 #[derive(Clone, Debug)]
 enum Entry {
     Txn(Vec<Write>),
-    /// Compacts so many hundredths of the revisions.
+    /// Compacts at this percentage of the current revision.
     Compact(u8),
 }
 
@@ -27,18 +29,18 @@ enum Entry {
 struct Create {
     stream: u8,
     key: u8,
-    /// 0 is a single key, otherwise the length of the range; from 6 on it has no end.
+    /// The width of the key range: 0 for a single key, and 6 or more for an unbounded range.
     keys: u8,
-    /// Relative to the current revision; `None` is "from now on".
+    /// The start revision relative to the current one. `None` watches from the next revision.
     start: Option<i8>,
-    /// Bits: prev_kv, fragment, progress_notify, no puts, no deletions.
+    /// Bit flags, lowest first: `prev_kv`, `fragment`, `progress_notify`, `NOPUT`, `NODELETE`.
     options: u8,
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Entry),
-    /// A snapshot with these entries replaces the store.
+    /// Replaces the store with a snapshot that also includes these entries.
     Snapshot(Vec<Entry>),
     CompactStep(u8),
     Create(Create),
@@ -121,7 +123,7 @@ fn run(steps: Vec<Vec<Step>>) {
             assert_eq!(
                 world.pull(stream),
                 expected,
-                "progress of a synced stream, and only of such a one"
+                "a progress request gets a response exactly if the stream is synced"
             );
         }
     }

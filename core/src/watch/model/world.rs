@@ -1,4 +1,5 @@
-//! The model: a store with its hub, all that was ever written to it, and the clients that watch.
+//! The state of the model test: a store, its watch hub, the complete event history, and the
+//! watching clients.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::{Create, Entry, Step};
 use crate::mvcc::Store;
 use crate::types::{LeaseId, Revision};
 
-/// An event as it was made, with the value before.
+/// An event in the model's history, with the key's previous value.
 #[derive(Clone, Debug)]
 pub(super) struct ModelEvent {
     pub(super) main: i64,
@@ -18,23 +19,24 @@ pub(super) struct ModelEvent {
     pub(super) previous: Option<mvccpb::KeyValue>,
 }
 
-/// What a client knows of its watch.
+/// A client's view of its watch.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) request: pb::WatchCreateRequest,
-    /// The revisions that it must see begin here.
+    /// The first revision that the watch must deliver.
     pub(super) first: i64,
-    /// Events of the model that it has seen or need not see.
+    /// The number of events in the model's history that the client has received or skipped.
     pub(super) history_position: usize,
     pub(super) created: bool,
     pub(super) canceled: bool,
-    /// It has asked for its end: what it has not got yet is dropped.
+    /// Whether the client has sent a cancel request, after which undelivered events are dropped.
     pub(super) cancel_requested: bool,
-    /// The revision of the last event that came.
+    /// The revision of the last event received.
     pub(super) delivered: i64,
-    /// Nothing up to here may come any more.
+    /// The revision of the last progress notification. No event at or below it may follow.
     pub(super) progress_revision: i64,
-    /// The store had this revision when everything had been pulled; 0 if it was replaced since.
+    /// The store's revision when the stream was last drained, or 0 if a snapshot has replaced the
+    /// store since.
     pub(super) drained: i64,
 }
 
@@ -47,7 +49,7 @@ pub(super) struct World {
     pub(super) now: Time,
     pub(super) streams: [StreamId; 2],
     pub(super) clients: BTreeMap<(StreamId, i64), Client>,
-    /// A response of which parts are missing.
+    /// The partially reassembled response of each stream that is receiving fragments.
     pub(super) partial: BTreeMap<StreamId, pb::WatchResponse>,
     pub(super) checks_done: usize,
 }
@@ -88,7 +90,7 @@ impl World {
                         .iter()
                         .any(|(earlier, _)| b'a' + earlier == key[0])
                     {
-                        continue; // etcd refuses two writes of one key in one transaction.
+                        continue; // etcd rejects duplicate keys in a transaction.
                     }
                     let previous = txn.get(&key);
                     match value {
@@ -122,7 +124,7 @@ impl World {
             }
             Entry::Compact(percent) => {
                 let revision = store.revision().0 * i64::from(*percent) / 100;
-                // Refused when it is compacted already; just as well.
+                // Ignore the error for a revision that is already compacted.
                 let _ = store.compact(Revision(revision));
             }
         }
@@ -192,11 +194,9 @@ impl World {
             drained: 0,
         };
         self.send(stream, RequestUnion::CreateRequest(request));
-        // The id 0 means "choose one", and the hub counts on from the ids it chose before.
+        // For watch ID 0 the hub assigns the ID, so look up the ID of the newest watcher.
         let chosen = self.hub.streams[&stream].watches.iter();
-        let newest = chosen
-            .max_by_key(|(_, key)| **key)
-            .expect("it was just created");
+        let newest = chosen.max_by_key(|(_, key)| **key).unwrap();
         self.clients.insert((stream, *newest.0), client);
     }
 
@@ -208,7 +208,7 @@ impl World {
             .handle(self.now, stream, request, &self.store.view());
     }
 
-    /// Pulls; answers whether there may be more.
+    /// Pulls and checks one response or fragment. Returns false if the hub returned nothing.
     pub(super) fn pull(&mut self, stream: StreamId) -> bool {
         let Some(response) = self.hub.next(stream, &self.store.view()) else {
             return false;
@@ -219,7 +219,7 @@ impl World {
             Some(mut partial) => {
                 assert_eq!(
                     partial.watch_id, response.watch_id,
-                    "parts of one response are consecutive"
+                    "fragments of one response are consecutive"
                 );
                 assert_eq!(partial.header, response.header);
                 partial.events.extend(response.events);
@@ -255,9 +255,10 @@ impl World {
                 let Some((stream, id)) = chosen else { return };
                 self.clients
                     .get_mut(&(stream, id))
-                    .expect("just chosen")
+                    .unwrap()
                     .cancel_requested = true;
-                // What was pulled in part is still completed; then there is the answer and nothing else.
+                // The hub finishes any fragmented response, and then sends the cancel response
+                // without further events.
                 self.send(
                     stream,
                     RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id }),
@@ -289,7 +290,8 @@ impl World {
         self.hub.check();
     }
 
-    /// Pulls until a watch is gone; answers whether it is still there.
+    /// Pulls one response while watch `id` is being canceled. Returns false once the cancel
+    /// response arrives.
     fn pull_until_canceled(&mut self, stream: StreamId, id: i64) -> bool {
         let view = self.store.view();
         let is_cancel_response = |response: &pb::WatchResponse| {
@@ -307,10 +309,7 @@ impl World {
         }
         let mut response = response;
         while response.fragment {
-            let part = self
-                .hub
-                .next(stream, &view)
-                .expect("the last part is no fragment");
+            let part = self.hub.next(stream, &view).unwrap();
             assert_eq!(part.watch_id, response.watch_id);
             response.events.extend(part.events);
             response.fragment = part.fragment;
@@ -323,7 +322,7 @@ impl World {
         true
     }
 
-    /// Reads all there is.
+    /// Pulls until all streams are empty, and asserts that no client has missed an event.
     pub(super) fn drain(&mut self) {
         loop {
             self.hub.advance(self.now, &self.store.view());
@@ -336,13 +335,13 @@ impl World {
         }
         let revision = self.revision();
         for ((_, id), client) in &mut self.clients {
-            assert!(client.created, "watch {id} was answered");
+            assert!(client.created, "watch {id} got no created response");
             client.drained = revision;
         }
         for (key, client) in &self.clients {
             assert!(
                 client.canceled || self.has_received_all(client, revision),
-                "watch {key:?} missed something: {client:?}"
+                "watch {key:?} missed an event: {client:?}"
             );
         }
     }

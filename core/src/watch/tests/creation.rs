@@ -1,4 +1,4 @@
-//! Creating, refusing and cancelling watches.
+//! Tests for creating, rejecting and canceling watches.
 
 use expect_test::expect;
 
@@ -69,7 +69,7 @@ fn reused_id_receives_no_events_of_the_previous_watch() {
     };
     world.create(named("a"));
     world.pull_all();
-    // Two live events, and then more than wait for a live watch.
+    // With 2 writes the watcher stays live. With 20 it exceeds the pending limit and falls behind.
     for writes in [2, 20] {
         for _ in 0..writes {
             world.put("a", "old");
@@ -123,9 +123,9 @@ fn watch_from_the_future_waits_for_its_revision() {
         start_revision: 6,
         ..watch("a", "")
     });
-    world.put("a", "too early"); // 4
-    world.put("a", "too early"); // 5
-    world.put("a", "seen"); // 6
+    world.put("a", "too early"); // Revision 4
+    world.put("a", "too early"); // Revision 5
+    world.put("a", "seen"); // Revision 6
     world.check(expect![[r#"
         0 rev 3 created
         0 rev 6 | a=seen @6"#]]);

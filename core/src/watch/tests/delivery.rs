@@ -1,4 +1,4 @@
-//! Which events come, and how they are put into responses.
+//! Tests for event filtering, batching and fragmentation.
 
 use expect_test::expect;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -108,7 +108,11 @@ fn events_of_one_revision_share_a_response_in_order() {
         }
         world.advance();
         let responses = world.pull_all();
-        assert_eq!(responses.len(), 2, "created, and all fifty");
+        assert_eq!(
+            responses.len(),
+            2,
+            "one created response and one response with all 50 events"
+        );
         let seen: Vec<_> = responses[1]
             .events
             .iter()
@@ -206,10 +210,10 @@ fn previous_value_is_absent_for_creations_and_where_it_is_compacted() {
         prev_kv: true,
         ..watch("a", "c")
     });
-    world.put("a", "2"); // 4
-    world.delete("a"); // 5
-    world.put("a", "3"); // 6
-    world.put("a", "4"); // 7
+    world.put("a", "2"); // Revision 4
+    world.delete("a"); // Revision 5
+    world.put("a", "3"); // Revision 6
+    world.put("a", "4"); // Revision 7
     world.check(expect![[r#"
         0 rev 3 created
         0 rev 7 | a=2 @4 (was 1 @2) | -a @5 (was 2 @4) | a=3 @6 | a=4 @7 (was 3 @6)"#]]);
@@ -236,9 +240,9 @@ fn previous_value_is_absent_for_creations_and_where_it_is_compacted() {
 fn resuming_from_the_header_of_a_catch_up_response_skips_no_event() {
     let mut world = World::new();
     for _ in 0..10 {
-        world.put("a", "x"); // 4 to 13
+        world.put("a", "x"); // Revisions 4 to 13
     }
-    world.put("b", "x"); // 14
+    world.put("b", "x"); // Revision 14
     world.create(pb::WatchCreateRequest {
         start_revision: 4,
         ..watch("a", "")

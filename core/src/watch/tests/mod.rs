@@ -1,4 +1,4 @@
-//! The rules of the watch API, each by its name.
+//! Unit tests for the behavior of the watch API, and their shared fixture.
 
 mod creation;
 mod delivery;
@@ -12,7 +12,7 @@ use crate::types::{LeaseId, Revision};
 
 use super::*;
 
-/// A store, a hub and one stream that is read at once.
+/// A test fixture with a store, a hub and one watch stream.
 struct World {
     store: Store,
     hub: Hub,
@@ -28,7 +28,7 @@ fn config() -> HubConfig {
     }
 }
 
-/// A request to watch the keys from `key` to `end`.
+/// Returns a request to watch the range from `key` to `end`.
 fn watch(key: &str, end: &str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.to_owned().into(),
@@ -38,7 +38,7 @@ fn watch(key: &str, end: &str) -> pb::WatchCreateRequest {
 }
 
 impl World {
-    /// The store has key `a` = `1` at revision 2 and key `b` = `1` at revision 3.
+    /// Creates a fixture whose store has `a` = `1` at revision 2 and `b` = `1` at revision 3.
     fn new() -> Self {
         let mut hub = Hub::new(config());
         let stream = hub.open(Time(0));
@@ -76,7 +76,7 @@ impl World {
         txn.end();
     }
 
-    /// Compacts, and removes what can be removed.
+    /// Compacts at `revision`, and removes all compacted rows that are not pinned.
     fn compact(&mut self, revision: i64) {
         self.store.compact(Revision(revision)).unwrap();
         self.store.compact_step(usize::MAX);
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// One response.
+    /// Pulls the stream's next response, if any.
     fn pull(&mut self) -> Option<pb::WatchResponse> {
         let view = self.store.view();
         loop {
@@ -123,7 +123,7 @@ impl World {
             if response.is_some() {
                 return response;
             }
-            // It may have stopped because it has read enough for one call.
+            // The hub may have stopped at its scan limit, in which case the stream is ready again.
             if self.hub.ready().is_empty() {
                 return None;
             }

@@ -1,4 +1,5 @@
-//! Progress: of the stream when asked, of single watches by the clock.
+//! Tests for progress notifications: on request for a whole stream, and periodic for single
+//! watches.
 
 use expect_test::expect;
 
@@ -49,7 +50,7 @@ fn progress_does_not_cover_a_watch_created_after_the_request() {
     world.create(watch("a", ""));
     world.advance();
     world.request_progress();
-    // Its first event is older than what the progress speaks of.
+    // This watch starts at revision 3, which the queued progress notification also reports.
     world.create(pb::WatchCreateRequest {
         start_revision: 3,
         ..watch("b", "")
@@ -132,7 +133,7 @@ fn idle_watches_receive_progress_at_each_tick() {
     assert_eq!(
         world.hub.deadline(),
         Time(tick.0 * 2),
-        "the jitter is the stream's"
+        "the jitter is fixed per stream"
     );
 
     world.put("a", "2");
@@ -151,7 +152,7 @@ fn idle_watches_receive_progress_at_each_tick() {
     assert_eq!(
         world.hub.deadline(),
         Time::NEVER,
-        "no watch wants progress any more"
+        "no progress_notify watch remains"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Compactions, snapshots, and clients that do not read.
+//! Tests for watches under compaction, snapshot installation and slow clients.
 
 use expect_test::expect;
 
@@ -7,8 +7,8 @@ use super::*;
 #[test]
 fn compacted_watch_is_created_then_canceled_and_keeps_its_id() {
     let mut world = World::new();
-    world.put("a", "2"); // 4
-    world.put("a", "3"); // 5
+    world.put("a", "2"); // Revision 4
+    world.put("a", "3"); // Revision 5
     world.compact(4);
     for start_revision in [3, 4] {
         world.create(pb::WatchCreateRequest {
@@ -87,7 +87,7 @@ fn live_watch_receives_events_compacted_before_dispatch() {
     world.check(expect!["0 rev 6 | a=3 @5 | -a @6"]);
     assert!(
         world.store.compact_step(usize::MAX),
-        "the hub holds nothing off any more"
+        "the hub does not block compaction"
     );
 }
 
@@ -98,7 +98,7 @@ fn hub_follows_the_store_until_its_pin_is_released() {
     world.create(watch("a", ""));
     assert!(world.hub.follows_store());
     world.cancel(0);
-    assert!(world.hub.follows_store(), "rows are held for it");
+    assert!(world.hub.follows_store(), "the hub still pins the store");
     world.put("a", "2");
     world.advance();
     assert!(!world.hub.follows_store());
@@ -107,7 +107,7 @@ fn hub_follows_the_store_until_its_pin_is_released() {
 #[test]
 fn tombstone_at_the_compact_revision_is_delivered() {
     let mut world = World::new();
-    world.delete("a"); // 4
+    world.delete("a"); // Revision 4
     world.compact(4);
     world.create(pb::WatchCreateRequest {
         start_revision: 4,
@@ -118,7 +118,8 @@ fn tombstone_at_the_compact_revision_is_delivered() {
         0 rev 4 | -a @4"#]]);
 }
 
-/// A store in which key `a` was written until this revision, and which is compacted there.
+/// Returns a store in which key `a` was written at every revision up to `revision`, compacted at
+/// `compacted`.
 fn snapshot(revision: i64, compacted: i64) -> Store {
     let mut store = Store::new();
     for _ in 1..revision {
@@ -205,7 +206,7 @@ fn ready_returns_a_stream_once_per_new_output() {
     world.advance();
     assert!(
         world.store.compact_step(usize::MAX),
-        "a hub without watches holds nothing off"
+        "a hub without watches does not block compaction"
     );
 }
 
@@ -228,7 +229,7 @@ fn watch_that_is_not_read_costs_no_memory() {
     assert_eq!(next, 1004);
     world.put("a", "x");
     world.check(expect!["0 rev 1004 | a=x @1004"]);
-    assert_eq!(world.hub.watchers(), (1, 0), "and it is live again");
+    assert_eq!(world.hub.watchers(), (1, 0), "the watch is live again");
 }
 
 #[test]
@@ -241,7 +242,7 @@ fn unread_watches_block_neither_writes_nor_other_watches() {
         world.put("a", "x");
         world.advance();
     }
-    // A write meets none of them any more.
+    // All 100 watchers have fallen behind and left the key index, so they add no cost to a write.
     assert_eq!((world.hub.watchers(), world.hub.pending), ((100, 100), 0));
     assert!(world.hub.index.is_empty());
     let reader = world.hub.open(world.now);
@@ -254,7 +255,11 @@ fn unread_watches_block_neither_writes_nor_other_watches() {
     world.stream = unread;
     let responses = world.pull_all();
     let events = responses.iter().map(|response| response.events.len());
-    assert_eq!(events.sum::<usize>(), 100 * 11, "they miss nothing");
+    assert_eq!(
+        events.sum::<usize>(),
+        100 * 11,
+        "the slow watches receive every event"
+    );
 }
 
 #[test]

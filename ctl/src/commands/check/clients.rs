@@ -1,23 +1,24 @@
-//! The clients that cost a member the most, as its metrics name them.
+//! Extracts per-client resource usage from a member's metrics.
 
 use serde::Serialize;
 
 use super::metrics::{Labels, Metrics};
 
-/// One of them, and what it has cost in the last minute, each second.
+/// One client's usage of a member, as per-second averages over the last minute.
 #[derive(Debug, Default, Serialize)]
 pub(in crate::commands) struct ClientUsage {
     pub(in crate::commands) user: String,
     pub(in crate::commands) address: String,
     pub(in crate::commands) agent: String,
-    /// Seconds in which threads worked for it.
+    /// CPU seconds spent on this client per second.
     pub(in crate::commands) processor: f64,
     pub(in crate::commands) requests: f64,
     pub(in crate::commands) received_bytes: f64,
     pub(in crate::commands) sent_bytes: f64,
 }
 
-/// The first has cost the most. None are known of etcd's members.
+/// Returns the clients in descending order of CPU usage. The list is empty for etcd, which has no
+/// per-client metrics.
 pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> {
     let client = |(labels, cpu): (Labels, f64)| {
         let number = |name| {
@@ -45,7 +46,8 @@ pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> 
 }
 
 impl ClientUsage {
-    /// For people, who should see it escaped: who it is.
+    /// Returns a display name: the user, or else the address and user agent. Clients control this
+    /// text, so escape it before printing.
     pub(in crate::commands) fn name(&self) -> String {
         let Self {
             user,

@@ -1,4 +1,5 @@
-//! `check datascale`: so many keys, as fast as they are taken, and the server's memory before and after.
+//! The `check datascale` command: writes a fixed number of keys as fast as possible, and compares
+//! the server's resident memory before and after.
 
 use super::progress::Progress;
 use super::writers::Writers;
@@ -10,7 +11,8 @@ const KEY_BYTES: usize = 512;
 const VALUE_BYTES: usize = 512;
 const METRIC: &str = "process_resident_memory_bytes";
 
-/// The first signal ends the load, the second one all of it.
+/// Runs the check. The first SIGINT or SIGTERM stops the writes and starts cleanup; a second one
+/// aborts cleanup.
 pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Failure> {
     let Workload { clients, keys, .. } = workload;
     let mut writers = Writers::new(check, clients, KEY_BYTES, VALUE_BYTES).await?;
@@ -47,7 +49,7 @@ async fn clean_up_and_report(
 ) -> Result<(), Failure> {
     let stats = writers.finish().await;
     let after = resident_bytes(check, "after").await;
-    // Also when nothing can be said about them.
+    // Delete the keys even if the check was interrupted or the measurement failed.
     let deleted = check.delete_keys().await;
     check
         .compact(deleted.map_err(|error| Failure::rpc(&error))?)
@@ -67,7 +69,8 @@ async fn clean_up_and_report(
     ))
 }
 
-/// What the first endpoint's process holds; says what is wrong when that cannot be told.
+/// Returns the resident memory of the first endpoint's process. Prints the reason and fails if the
+/// metric cannot be read.
 async fn resident_bytes(check: &LoadCheck, when: &str) -> Result<f64, Failure> {
     let read = check.session.client.metrics().await;
     let read = read.map_err(|error| format!("fetch error: {error}"));

@@ -1,4 +1,5 @@
-//! From what a member says of itself to what is wrong with it, and what to do about that.
+//! Diagnoses a member by comparing its status and metrics with thresholds, and suggests a remedy
+//! for each problem.
 
 use quorate_net::tls::Validity;
 use quorate_proto::etcdserverpb as pb;
@@ -6,45 +7,49 @@ use quorate_proto::etcdserverpb as pb;
 use super::clients;
 use super::metrics::Metrics;
 
-/// A healthy disk syncs within 10 ms; at this, elections are not far.
+/// Threshold for the slowest recent WAL fsync. A healthy disk takes under 10 ms; at this latency,
+/// leader elections become likely.
 const SYNC_SECONDS_MAX: f64 = 0.25;
 
-/// The mean of all syncs since the start, for servers that tell of no others.
+/// Threshold for the mean WAL fsync latency since startup, used for servers that do not report
+/// their slowest recent fsync.
 const MEAN_SYNC_SECONDS_MAX: f64 = 0.025;
 const SYNCS_MIN: f64 = 100.0;
 
-/// A healthy thread runs nearly all of the time in which it has work.
+/// Threshold for the fraction of its runnable time that a thread spends waiting for a CPU. A
+/// healthy thread hardly waits.
 const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
-/// One client that keeps a whole thread busy delays those whose connections are on the same one.
+/// CPU usage, in cores, at which a client can count as noisy. A client that saturates an IO thread
+/// delays the other connections on that thread.
 const CLIENT_CPU_MAX: f64 = 0.75;
 
-/// Of what all clients cost.
+/// Share of the CPU time spent on all clients at which one client can count as noisy.
 const CLIENT_SHARE_MAX: f64 = 0.8;
 
-/// Entries that a member may still have to apply.
+/// Maximum number of committed entries that a healthy member has not yet applied.
 const LAG_MAX: u64 = 5_000;
 
-/// A backup that works is a few seconds behind.
+/// Threshold for backup lag. A working backup lags by only a few seconds.
 const BACKUP_SECONDS_MAX: f64 = 60.0;
 
-/// Of the quota, and of the files that may be open.
+/// Fraction of the storage quota or of the file descriptor limit at which usage is reported.
 const NEARLY_FULL_RATIO: f64 = 0.8;
 
-/// What a member has answered.
+/// The status and metrics fetched from one member.
 #[derive(Debug)]
 pub(super) struct MemberState {
     pub(super) status: pb::StatusResponse,
-    /// The page of metrics, if it could be had.
+    /// The body of `/metrics`, or `None` if the request failed.
     pub(super) metrics: Option<String>,
 }
 
-/// Something that is wrong, with what to do about it.
+/// A problem and its suggested remedy.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) problem: String,
     pub(super) remedy: String,
-    /// Whether clients are refused, or would be if one more member stopped.
+    /// Whether client requests are failing, or would fail if one more member stopped.
     pub(super) is_critical: bool,
 }
 
@@ -65,7 +70,8 @@ fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
     }
 }
 
-/// Why a member does not answer, as far as its address tells.
+/// Returns the finding for an unreachable member. The remedy depends on whether `error` mentions a
+/// certificate.
 pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
     let remedy = if error.to_lowercase().contains("certificate") {
         "check the issuer, host names and expiry date of the client and server certificates \
@@ -80,7 +86,8 @@ pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
     finding(format!("unreachable: {error}"), remedy).critical()
 }
 
-/// All that is wrong with a member, the worst first. `committed` is how far the cluster is, `now` in seconds since 1970.
+/// Returns all problems of a member, most severe first. `committed` is the cluster's commit index,
+/// and `now` is the Unix time in seconds.
 pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> Vec<Finding> {
     let MemberState { status, metrics } = state;
     let mut findings = Vec::new();
@@ -189,7 +196,8 @@ fn check_cpu(page: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-/// A client that takes what others need; one that is alone takes nothing from anybody.
+/// Reports a client that dominates the member's CPU time. A member's only client is never reported,
+/// because it delays no other.
 fn check_noisy_client(page: &Metrics<'_>) -> Option<Finding> {
     let clients = clients::by_cpu_usage(page);
     let (first, others) = clients.split_first()?;
@@ -306,7 +314,11 @@ mod tests {
         let page = "quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
                     quorate_processor_waiting_ratio{thread=\"log\"} 0.2\nprocess_open_fds 20\nprocess_max_fds 1024\n";
         assert_eq!(problems(&member_state(page)), "");
-        assert_eq!(problems(&member_state("")), "", "without metrics");
+        assert_eq!(
+            problems(&member_state("")),
+            "",
+            "a member without metrics has no findings"
+        );
     }
 
     #[test]
@@ -354,15 +366,19 @@ mod tests {
         assert_eq!(
             problems(&member_state(&page(0.9, 0.5))),
             "",
-            "others get theirs"
+            "the other client gets a fair share"
         );
         assert_eq!(
             problems(&member_state(&page(0.2, 0.01))),
             "",
-            "there is enough for all"
+            "total CPU usage is low"
         );
         let alone = page(0.9, 0.1).replace("\"root\"} 0.1", "\"root\"} x");
-        assert_eq!(problems(&member_state(&alone)), "", "there is nobody else");
+        assert_eq!(
+            problems(&member_state(&alone)),
+            "",
+            "there is only one client"
+        );
     }
 
     #[test]

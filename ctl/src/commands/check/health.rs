@@ -1,4 +1,4 @@
-//! `check health`: each member, what is wrong with it, and what to do about that.
+//! The `check health` command, which reports each member's problems and their remedies.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use crate::failure::{Exit, Failure, describe_error};
 use crate::globals::{CallTimeout, Context};
 use crate::output::Format;
 
-/// A member as it is shown.
+/// One member's entry in the report.
 #[derive(Debug, Serialize)]
 struct MemberHealth {
     id: String,
@@ -30,7 +30,7 @@ struct Problem {
     remedy: String,
 }
 
-/// A member and how it is reached.
+/// A cluster member and a client for it, or the reason why there is no client.
 pub(in crate::commands) struct Member {
     pub(super) id: u64,
     pub(in crate::commands) name: String,
@@ -50,7 +50,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
         .map(|(member, states)| diagnose(member, states, committed, now))
         .collect();
     if session.printer.format == Format::Json {
-        let text = serde_json::to_string(&report).expect("it is plain data");
+        let text = serde_json::to_string(&report).expect("the report is serializable as JSON");
         print(&format!("{text}\n"))?;
     } else {
         print(&format_report(&report))?;
@@ -61,15 +61,16 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// In seconds since 1970.
+/// Returns the current Unix time in seconds.
 pub(super) fn unix_now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_secs() as i64)
 }
 
-/// All members, those at the endpoints that the user named being asked there.
+/// Lists all members, sorted by name, each with its own client. A member that serves one of the
+/// configured endpoints is contacted there; the others at their advertised client URLs.
 pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
-    // Not linearizable: a cluster without a leader is what this is for.
+    // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let list = client.member_list(false).await.map_err(|error| {
         let error = describe_error(&error);
         let hint = if error.ends_with("user name is empty") {
@@ -116,7 +117,7 @@ fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, Str
     client.map_err(|error| describe_error(&error))
 }
 
-/// What a member says of itself.
+/// Fetches a member's status and metrics.
 pub(super) async fn fetch_state(member: &Member) -> Result<MemberState, String> {
     let client = member.client.as_ref().map_err(Clone::clone)?;
     let (status, metrics) = tokio::join!(client.status(), client.metrics());

@@ -1,13 +1,14 @@
-//! A page of metrics, read as Prometheus reads it, as far as the checks ask it.
+//! A minimal parser for the Prometheus text exposition format.
 
-/// Its text.
+/// The body of a `/metrics` response.
 pub(in crate::commands) struct Metrics<'a>(pub(in crate::commands) &'a str);
 
-/// Labels with their values.
+/// The `(name, value)` label pairs of a sample.
 pub(in crate::commands) type Labels = Vec<(String, String)>;
 
 impl Metrics<'_> {
-    /// The first number of this name whose labels hold `label`.
+    /// Returns the value of the first sample of the metric `name` whose label text contains
+    /// `label`.
     pub(super) fn value(&self, name: &str, label: &str) -> Option<f64> {
         let found = self
             .lines(name)
@@ -15,13 +16,13 @@ impl Metrics<'_> {
         found.1.parse().ok()
     }
 
-    /// All numbers of this name.
+    /// Returns the labels and value of every well-formed sample of the metric `name`.
     pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (Labels, f64)> {
         self.lines(name)
             .filter_map(|(text, value)| Some((parse_labels(text)?, value.parse().ok()?)))
     }
 
-    /// Labels with their braces, and the value.
+    /// Returns the unparsed labels (with braces) and value of every sample of the metric `name`.
     fn lines(&self, name: &str) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(move |line| {
             let rest = line.strip_prefix(name)?;
@@ -32,7 +33,7 @@ impl Metrics<'_> {
     }
 }
 
-/// What `{a="1",b="\"2\""}` says; nothing if it is something else.
+/// Parses a label set such as `{a="1",b="\"2\""}`. Returns `None` if it is malformed.
 fn parse_labels(text: &str) -> Option<Labels> {
     let mut labels = Labels::new();
     let mut rest = text.strip_prefix('{').unwrap_or("}");

@@ -1,9 +1,11 @@
-//! `check health`: what is wrong with a cluster. `check migration`: what is in the way from etcd to Quorate, and the plan.
-//! `check perf` and `check datascale`: whether it keeps up with a load, and how much memory its keys take.
+//! The `check` commands. `health` diagnoses each member, `migration` plans a migration from etcd to
+//! Quorate, `perf` tests write throughput and latency, and `datascale` measures memory use.
+//!
+//! `perf` and `datascale` follow the same steps:
 //!
 //! ```text
-//!   no key has the prefix? ─► clients connect ─► they put keys ─► the keys are deleted ─► compaction, defragmentation
-//!                                                     └─► figures ─► what passes and what fails
+//!   check that the prefix is empty ─► connect ─► put keys ─► delete keys ─► compact, defragment
+//!                                                   └─► statistics ─► PASS or FAIL
 //! ```
 
 mod clients;
@@ -34,10 +36,11 @@ use crate::failure::{Exit, Failure};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::range::prefix_range;
 
-/// How long a call may take; longer than servers take to refuse it themselves.
+/// Timeout for each RPC of a load check. It exceeds the server's own request timeout, so that the
+/// server's error is reported.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// `check`.
+/// Arguments of `check`.
 #[derive(Debug, Args)]
 pub(crate) struct Check {
     #[command(subcommand)]
@@ -91,18 +94,17 @@ struct Flags {
     args: Vec<OsString>,
 }
 
-/// What `--load` stands for.
+/// The workload size selected by `--load`.
 #[derive(Clone, Copy, Debug)]
 struct Workload {
     clients: usize,
-    /// Of `check perf`.
+    /// Target write rate of `check perf`.
     puts_per_second: u32,
-    /// Of `check datascale`.
+    /// Number of keys that `check datascale` writes.
     keys: u64,
 }
 
 impl Check {
-    /// Checks and tells.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         match self.command {
             CheckCommand::Health { .. } => health::run(context).await,
@@ -139,7 +141,7 @@ impl Workload {
     }
 }
 
-/// One check: its keys, and what becomes of them.
+/// The setup and cleanup shared by `check perf` and `check datascale`.
 struct LoadCheck {
     session: Session,
     prefix: Vec<u8>,
@@ -147,10 +149,11 @@ struct LoadCheck {
 }
 
 impl LoadCheck {
-    /// Refuses a prefix that has keys, since all of them would be deleted.
+    /// Connects to the cluster. Fails if any key has the prefix, because cleanup deletes all such
+    /// keys.
     async fn new(context: &Context, flags: Flags, prefix: OsString) -> Result<Self, Failure> {
         let session = context.open(CallTimeout::Fixed(RPC_TIMEOUT)).await?;
-        // An unreachable member is named at once.
+        // Connect first, so that an unreachable endpoint is reported immediately.
         let connected = session.client.channel().await;
         connected.map_err(|error| Failure::rpc(&error))?;
         let prefix = prefix.into_vec();
@@ -178,7 +181,7 @@ impl LoadCheck {
         })
     }
 
-    /// Gives the revision of the deletion.
+    /// Deletes all keys under the prefix and returns the revision of the deletion.
     async fn delete_keys(&self) -> Result<i64, ClientError> {
         let (key, range_end) = prefix_range(self.prefix.clone());
         let request = pb::DeleteRangeRequest {
@@ -190,7 +193,7 @@ impl LoadCheck {
         Ok(deleted.header.map_or(0, |header| header.revision))
     }
 
-    /// `--auto-compact`.
+    /// Compacts the history up to `revision` if `--auto-compact` is set.
     async fn compact(&self, revision: i64) -> Result<(), Failure> {
         if !self.flags.auto_compact {
             return Ok(());
@@ -205,7 +208,7 @@ impl LoadCheck {
         print(&format!("Compacted with revision {revision}\n"))
     }
 
-    /// `--auto-defrag`.
+    /// Defragments each endpoint if `--auto-defrag` is set.
     async fn defragment(&self) -> Result<(), Failure> {
         if !self.flags.auto_defrag {
             return Ok(());
@@ -225,7 +228,8 @@ fn print(message: &str) -> Result<(), Failure> {
     crate::output::write(message.as_bytes())
 }
 
-/// The end of a check whose reason has been told.
+/// Returns a failure with exit code 1 and no message, for a check that has already printed its
+/// result.
 fn silent_failure() -> Failure {
     Failure::raw(Exit::General, String::new())
 }

@@ -1,4 +1,5 @@
-//! `check perf`: puts come at a steady pace for a minute.
+//! The `check perf` command: writes keys at a fixed rate for one minute, then checks throughput and
+//! latency.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +13,15 @@ const SECONDS: u64 = 60;
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
 
-/// The part of the pace that must be held.
+/// Fraction of the target write rate that the measured throughput must exceed.
 const THROUGHPUT_MIN: f64 = 0.9;
-/// Seconds that a put may take.
+/// Maximum latency of a single put, in seconds.
 const SLOWEST_MAX: f64 = 0.5;
-/// Seconds.
+/// Maximum standard deviation of put latency, in seconds.
 const DEVIATION_MAX: f64 = 0.1;
 
-/// The first signal ends the load, the second one all of it.
+/// Runs the check. The first SIGINT or SIGTERM stops the writes and starts cleanup; a second one
+/// aborts cleanup.
 pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Failure> {
     let mut writers = Writers::new(check, workload.clients, KEY_BYTES, VALUE_BYTES).await?;
     let mut shutdown = ShutdownSignal::new()?;
@@ -37,7 +39,8 @@ pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Fai
     }
 }
 
-/// Puts without end. What a busy machine could not send in time is made up for.
+/// Sends puts at a fixed rate until the future is dropped. Puts that fall behind schedule are sent
+/// in a burst to catch up.
 async fn load(writers: &mut Writers, puts_per_second: u32, progress: &mut Progress) {
     let start = Instant::now();
     let mut ticker = tokio::time::interval(Duration::from_secs(1) / puts_per_second);
@@ -75,7 +78,8 @@ async fn clean_up_and_report(
     }
 }
 
-/// What passes and what fails, and whether all passes.
+/// Compares the results with the thresholds. Returns the report text and whether every check
+/// passed.
 fn verdict(stats: &PutStats, per_second: f64, target_per_second: u32) -> (String, bool) {
     let mut report = stats.error_report();
     let mut passed = report.is_empty();

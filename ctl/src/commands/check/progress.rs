@@ -1,16 +1,16 @@
-//! How far a long command has come, on one line of a terminal. A file or a pipe gets nothing.
+//! A single-line progress bar on stderr, drawn only if stderr is a terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 
 use crate::failure::print_stderr;
 
-/// Characters of the bar.
+/// Width of the bar in characters.
 const WIDTH: u64 = 40;
 
-/// A line that is written anew as things go on, until it is dropped.
+/// A progress bar that is redrawn in place. Dropping it ends the line.
 pub(super) struct Progress {
     total: u64,
-    /// What stands there, in thousandths.
+    /// The progress last drawn, in thousandths, or `None` before the first draw.
     drawn_thousandths: Option<u64>,
     is_terminal: bool,
 }
@@ -28,7 +28,7 @@ impl Progress {
         let thousandths = done * 1000 / self.total;
         if self.is_terminal && self.drawn_thousandths != Some(thousandths) {
             self.drawn_thousandths = Some(thousandths);
-            // A progress line that cannot be written is no loss.
+            // The progress bar is cosmetic, so ignore write errors.
             let _ = write!(std::io::stderr(), "\r{}", line(done, self.total));
         }
     }

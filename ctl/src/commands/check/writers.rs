@@ -1,4 +1,5 @@
-//! The clients of a check, and what their puts came to.
+//! The client pool that generates the write load for `check perf` and `check datascale`, and its
+//! latency statistics.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -11,40 +12,42 @@ use tokio::task::JoinSet;
 use super::LoadCheck;
 use crate::failure::{Failure, describe_error};
 
-/// Spreads numbers that follow each other over all keys, and never gives one twice: it is odd.
+/// Multiplier that scatters consecutive counter values across the key space (Fibonacci hashing). It
+/// is odd, so no two values produce the same key.
 const KEY_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Clients with a connection each, which put one key at a time.
+/// A pool of clients, each with its own connection and at most one put in flight.
 pub(super) struct Writers {
-    /// The one that has waited longest is first.
+    /// Clients without a put in flight, longest idle first.
     idle: VecDeque<Client>,
     in_flight: JoinSet<(Client, Duration, Result<(), ClientError>)>,
     prefix: Vec<u8>,
-    /// Of a key, without the prefix.
+    /// Key length in bytes, excluding the prefix.
     key_bytes: usize,
     value: Bytes,
-    /// Puts so far.
+    /// Number of puts started so far. The next key is derived from it.
     puts_started: u64,
     stats: PutStats,
 }
 
-/// What the puts came to.
+/// Latency and error statistics of the completed puts.
 #[derive(Debug, Default)]
 pub(super) struct PutStats {
-    /// Puts that succeeded.
+    /// Number of successful puts.
     pub(super) count: u64,
-    /// The longest of them, in seconds.
+    /// Highest latency of a successful put, in seconds.
     pub(super) slowest: f64,
-    /// Their sum, in seconds.
+    /// Sum of the latencies, in seconds.
     sum: f64,
-    /// The sum of their squares.
+    /// Sum of the squared latencies, for the standard deviation.
     squares: f64,
-    /// How often each error came, by its text.
+    /// The first occurrence and the count of each error, keyed by its message.
     errors: BTreeMap<String, (ClientError, u64)>,
 }
 
 impl Writers {
-    /// Connects all clients, so that no put waits for that; they begin at different endpoints.
+    /// Connects all clients up front, so that latencies exclude connection setup. The endpoint list
+    /// is rotated for each client to spread the load.
     pub(super) async fn new(
         check: &LoadCheck,
         clients: usize,
@@ -56,7 +59,7 @@ impl Writers {
         for _ in 0..clients {
             let client = check.session.client.with_endpoints(endpoints.clone());
             let client = client.map_err(|error| Failure::rpc(&error))?;
-            // All at once: an endpoint that says nothing costs some seconds each time.
+            // Connect concurrently: an unresponsive endpoint delays each attempt by seconds.
             connecting.spawn(async move { client.channel().await.map(|_| client) });
             endpoints.rotate_left(1);
         }
@@ -76,7 +79,7 @@ impl Writers {
         })
     }
 
-    /// Has a client put the next key; waits for one that is free.
+    /// Starts a put of the next key, first waiting for an idle client if there is none.
     pub(super) async fn put(&mut self) {
         while let Some(done) = self.in_flight.try_join_next() {
             self.record(done.expect("a put does not panic"));
@@ -86,7 +89,7 @@ impl Writers {
                 break client;
             }
             let done = self.in_flight.join_next().await;
-            let done = done.expect("who is not idle is busy");
+            let done = done.expect("a put is in flight when no client is idle");
             self.record(done.expect("a put does not panic"));
         };
         let mut key = self.prefix.clone();
@@ -105,7 +108,7 @@ impl Writers {
         });
     }
 
-    /// Waits for the puts that are under way.
+    /// Waits for the puts in flight and returns the statistics.
     pub(super) async fn finish(mut self) -> PutStats {
         while let Some(done) = self.in_flight.join_next().await {
             self.record(done.expect("a put does not panic"));
@@ -136,15 +139,15 @@ impl PutStats {
         entry.or_insert((error, 0)).1 += 1;
     }
 
-    /// Of the seconds that puts took.
+    /// Returns the standard deviation of put latency, in seconds.
     pub(super) fn standard_deviation(&self) -> f64 {
         let count = self.count as f64;
         let mean = self.sum / count;
-        // Rounding may leave a little less than nothing.
+        // Floating-point rounding can make the variance slightly negative.
         (self.squares / count - mean * mean).max(0.0).sqrt()
     }
 
-    /// Lines about errors; none when there was none.
+    /// Returns a `FAIL` line for each distinct error, or an empty string if no put failed.
     pub(super) fn error_report(&self) -> String {
         if self.errors.is_empty() {
             return String::new();

@@ -1,11 +1,14 @@
-//! `txn`: conditions and operations from stdin, in one of two forms.
+//! The `txn` command, which reads a transaction from stdin in one of two forms.
+//!
+//! In etcdctl's form (left), an empty line ends each block. In the keyword form (right), empty
+//! lines are ignored and the `else` block is optional.
 //!
 //! ```text
-//!   val("foo") = "bar"         if                      blocks end with an empty line: etcdctl's form
-//!                              key "foo" = "bar"       or with the next word, so that empty lines mean nothing
+//!   val("foo") = "bar"         if
+//!                              key "foo" = "bar"
 //!   put status updated         then
 //!                              put status updated
-//!   put status failed          else                    may be left out
+//!   put status failed          else
 //!                              put status failed
 //!                              end
 //! ```
@@ -23,7 +26,7 @@ use crate::failure::{Exit, Failure};
 use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 
-/// What stands below the flags in the help.
+/// The description of the input syntax that `--help` prints after the flags.
 const SYNTAX_HELP: &str = "\
 The transaction is read from stdin as three blocks, each followed by an empty line: the comparisons,
 the requests to run if all comparisons succeed, and the requests to run otherwise.
@@ -49,7 +52,7 @@ pub(crate) struct Txn {
 }
 
 impl Txn {
-    /// Reads, asks and prints.
+    /// Reads a transaction from stdin, executes it and prints the response.
     pub(in crate::commands) async fn run(self, context: &Context) -> Result<(), Failure> {
         if !self.args.is_empty() {
             return Err(Failure::arguments("txn command does not accept argument"));
@@ -62,7 +65,8 @@ impl Txn {
     }
 }
 
-/// Reads a transaction; the first line says in which form it is.
+/// Reads a transaction: in the keyword form if the first line is `if`, and otherwise in etcdctl's
+/// form.
 fn read_txn(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnRequest, Failure> {
     let prompt = |text: &str| {
         if is_interactive {
@@ -87,7 +91,8 @@ fn read_txn(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnReq
     })
 }
 
-/// Lines up to an empty one; the first may have been read.
+/// Parses lines up to the next empty line. `first` is the block's first line if the caller has
+/// already read it.
 fn read_block<T>(
     input: &mut impl BufRead,
     mut first: Option<Vec<u8>>,
@@ -106,7 +111,7 @@ fn read_block<T>(
     }
 }
 
-/// What follows `if`.
+/// Reads the rest of a transaction in the keyword form, after its `if` line.
 fn read_keyword_form(input: &mut impl BufRead) -> Result<pb::TxnRequest, Failure> {
     let (compare, _) = read_until(input, &["then"], parse_condition)?;
     let (success, keyword) = read_until(input, &["else", "end"], parse_operation)?;
@@ -122,7 +127,8 @@ fn read_keyword_form(input: &mut impl BufRead) -> Result<pb::TxnRequest, Failure
     })
 }
 
-/// Lines up to one of the words, and which one it is.
+/// Parses non-empty lines until a line equals one of `keywords`. Returns the items and that
+/// keyword.
 fn read_until<T>(
     input: &mut impl BufRead,
     keywords: &[&'static str],
@@ -140,7 +146,8 @@ fn read_until<T>(
     }
 }
 
-/// A line without the blanks around it. As with etcdctl, one without an end counts as none.
+/// Reads a line and trims its whitespace. As in etcdctl, a line without a trailing newline is an
+/// EOF error.
 fn read_line(input: &mut impl BufRead) -> Result<Vec<u8>, Failure> {
     let mut line = Vec::new();
     input.read_until(b'\n', &mut line)?;

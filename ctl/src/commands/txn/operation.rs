@@ -1,9 +1,9 @@
-//! The lines of a transaction: compares and operations, in etcdctl's syntax.
+//! Parses the lines of a transaction, which are comparisons or operations in etcdctl's syntax.
 //!
 //! ```text
 //!   mod("key") > "0"              target("quoted key") operator "quoted value"
-//!   key "key" = "value"           the same of a key's value, in transactions that begin with `if`
-//!   put key "a value" --prev-kv   put, get, del with their flags
+//!   key "key" = "value"           value comparison, only in transactions that begin with `if`
+//!   put key "a value" --prev-kv   put, get or del, with that command's flags
 //! ```
 
 use std::ffi::OsString;
@@ -39,7 +39,7 @@ enum Operation {
     Del(del::Del),
 }
 
-/// Reads `put ...`, `get ...` or `del ...`.
+/// Parses a `put`, `get` or `del` line.
 pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let line_text = String::from_utf8_lossy(line);
     let words = split_words(line)?;
@@ -64,7 +64,8 @@ pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     })
 }
 
-/// Reads `key "key" operator "value"`, which speaks of the key's value, or what [`parse_compare`] does.
+/// Parses a comparison of the keyword form: either `key "key" operator "value"`, which compares the
+/// key's value, or any line that [`parse_compare`] accepts.
 pub(super) fn parse_condition(line: &[u8]) -> Result<pb::Compare, Failure> {
     let written = line.strip_prefix(b"key").and_then(skip_required_whitespace);
     let Some((key, after)) = written.and_then(|rest| Some((rest, unquote_prefix(rest)?.1))) else {
@@ -74,7 +75,7 @@ pub(super) fn parse_condition(line: &[u8]) -> Result<pb::Compare, Failure> {
     build_compare(line, "value", &[key, b")", after].concat())
 }
 
-/// Reads `target("key") operator "value"`.
+/// Parses `target("key") operator "value"`.
 pub(super) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     let Some(open) = line.iter().position(|&byte| byte == b'(') else {
         let line_text = String::from_utf8_lossy(line);
@@ -85,7 +86,8 @@ pub(super) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     build_compare(line, &target, &line[open + 1..])
 }
 
-/// What a line compares: the target, and what follows the opening parenthesis.
+/// Builds a comparison from its target and `rest`, the text after the opening parenthesis. `line`
+/// is used only in error messages.
 fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failure> {
     let line_text = String::from_utf8_lossy(line);
     let invalid = |message: String| Failure::new(Exit::Input, message);
@@ -112,7 +114,7 @@ fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, 
             CompareTarget::Value,
             TargetUnion::Value(value.clone().into()),
         ),
-        // Here etcdctl panics.
+        // etcdctl panics on a lease comparison; quoratectl supports it.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         other => {
             return Err(invalid(format!(
@@ -125,7 +127,7 @@ fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, 
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        // Here, too.
+        // etcdctl panics on an unknown operator; quoratectl returns an error.
         other => {
             return Err(invalid(format!(
                 "malformed comparison: {line_text} (unknown operator {other})"
@@ -141,7 +143,7 @@ fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, 
     })
 }
 
-/// What follows the opening parenthesis, as far as it could be read.
+/// The key, operator and value of a comparison. Fields after a syntax error keep their defaults.
 #[derive(Default)]
 struct CompareParts {
     key: Vec<u8>,
@@ -150,7 +152,8 @@ struct CompareParts {
 }
 
 impl CompareParts {
-    /// Go's `Sscanf` of `%q) %s %q`: blanks where the format has them, the parenthesis right after the key.
+    /// Parses `text` like Go's `Sscanf` with the format `%q) %s %q`: the parenthesis must directly
+    /// follow the key, and whitespace must surround the operator.
     fn scan(text: &[u8]) -> Self {
         let mut parts = Self::default();
         let Some((key, rest)) = unquote_prefix(text.trim_ascii_start()) else {
@@ -170,7 +173,7 @@ impl CompareParts {
     }
 }
 
-/// What follows one or more blanks.
+/// Strips leading whitespace from `text`, or returns `None` if it has none.
 fn skip_required_whitespace(text: &[u8]) -> Option<&[u8]> {
     let rest = text.trim_ascii_start();
     (rest.len() < text.len()).then_some(rest)
@@ -182,21 +185,21 @@ mod tests {
 
     fn message<T>(result: Result<T, Failure>) -> String {
         match result {
-            Ok(_) => panic!("accepted"),
+            Ok(_) => panic!("invalid input was accepted"),
             Err(failure) => format!("{failure:?}"),
         }
     }
 
     #[test]
     fn compares_are_parsed() {
-        let compare = parse_compare(br#"mod("a\x41") > "12" and so on"#).expect("legal");
+        let compare = parse_compare(br#"mod("a\x41") > "12" and so on"#).unwrap();
         assert_eq!(&compare.key[..], b"aA");
         assert_eq!(compare.result(), CompareResult::Greater);
         assert_eq!(compare.target(), CompareTarget::Mod);
         assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(12)));
-        let compare = parse_compare(br#"lease("a") != "ff""#).expect("legal");
+        let compare = parse_compare(br#"lease("a") != "ff""#).unwrap();
         assert_eq!(compare.target_union, Some(TargetUnion::Lease(255)));
-        let compare = parse_compare(br#"val("a") = "x y""#).expect("legal");
+        let compare = parse_compare(br#"val("a") = "x y""#).unwrap();
         assert_eq!(compare.target_union, Some(TargetUnion::Value("x y".into())));
     }
 
@@ -222,17 +225,17 @@ mod tests {
 
     #[test]
     fn operations_accept_command_flags() {
-        let operation = parse_operation(b"ge --limit=1 --prefix a").expect("legal");
+        let operation = parse_operation(b"ge --limit=1 --prefix a").unwrap();
         let Some(Request::RequestRange(range)) = operation.request else {
-            panic!("not a range");
+            panic!("expected a range request");
         };
         assert_eq!(
             (&range.key[..], &range.range_end[..], range.limit),
             (&b"a"[..], &b"b"[..], 1)
         );
-        let operation = parse_operation(b"put -- a -5").expect("legal");
+        let operation = parse_operation(b"put -- a -5").unwrap();
         let Some(Request::RequestPut(put)) = operation.request else {
-            panic!("not a put");
+            panic!("expected a put request");
         };
         assert_eq!((&put.key[..], &put.value[..]), (&b"a"[..], &b"-5"[..]));
     }

@@ -1,12 +1,14 @@
-//! Keys as a tree: what lies directly below a prefix, without reading what lies deeper.
+//! Lists the direct children of a key prefix, like a directory, with a skip scan that avoids
+//! reading the keys in subdirectories.
 //!
 //! ```text
 //!   /fleet/a/1  /fleet/a/2  ...  /fleet/b/1  ...
-//!   └ read a few ┘ jump over a/ ┘└ read a few
+//!   └ read a page ┘  skip a/ ──► └ read a page
 //! ```
 //!
-//! etcd counts the whole range that it is asked for, however few keys it returns. So a range ends near where the next
-//! entry is likely to be, and reaches further only if nothing was there.
+//! etcd counts every key in a requested range, however few it returns, so wide ranges are slow.
+//! Each request therefore ends at a *horizon*: a key just past where the next entry is likely to
+//! be. The horizon moves further out each time a range is exhausted (galloping search).
 
 use std::time::{Duration, Instant};
 
@@ -15,51 +17,59 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::range::{NO_END, prefix_end};
 
-/// So many keys are read at once, without jumps.
+/// If at most this many keys remain, they are read in one request instead of with a skip scan.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;
-/// Keys in the first answer, and after a jump.
+/// Number of keys requested in the first page, and after a page that yielded few entries.
 const PAGE_MIN: i64 = 32;
 const PAGE_MAX: i64 = 4096;
-/// Entries in one answer, about.
+/// Number of entries after which a listing is paginated. The last page read may exceed it.
 const ENTRIES_MAX: usize = 10_000;
-/// An answer with fewer entries is given after this time; the rest follows in others.
+/// Time after which a listing returns the entries found so far. The caller requests the rest
+/// separately.
 const TIME_BUDGET: Duration = Duration::from_millis(150);
-/// The same for the first one, while the folder is still shown empty.
+/// The time budget for the first part of a listing. It is shorter because the user has nothing to
+/// look at yet.
 const FIRST_TIME_BUDGET: Duration = Duration::from_millis(20);
-/// How far a range reaches beyond a byte, before it begins at the byte before.
+/// The successive increments added to one byte of the anchor key to form a horizon. After the last
+/// one, the preceding byte is incremented instead.
 const HORIZON_WIDTHS: [u8; 4] = [2, 8, 32, 255];
-/// Counts that one transaction asks for; etcd takes 128 operations.
+/// Number of count requests per transaction, below etcd's default limit of 128 operations.
 const COUNTS_PER_TXN: usize = 64;
 
-/// What to list.
+/// A request to list one directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListRequest {
     pub(crate) prefix: Vec<u8>,
-    /// Never empty.
+    /// The byte string that separates path segments. Must not be empty.
     pub(crate) separator: Vec<u8>,
-    /// The entry to go on after.
+    /// The last entry of the previous listing, when continuing from it.
     pub(crate) after: Option<Vec<u8>>,
-    /// 0 is the present one.
+    /// The revision to read at; 0 means the latest.
     pub(crate) revision: i64,
-    /// The first key of the folder at this revision, if it is known: finding it is the slow part before very many keys.
+    /// The directory's first key at this revision, if known from [`Listing::first`]. It avoids the
+    /// first request, which is slow in a very large directory.
     pub(crate) first: Option<Vec<u8>>,
 }
 
-/// Some entries of a folder, in order.
+/// Consecutive entries of a directory, in key order.
 #[derive(Debug)]
 pub(crate) struct Listing {
     pub(crate) revision: i64,
-    /// Without the prefix. One that ends with the separator is a folder, any other one a key; the key that is the prefix
-    /// itself is an empty one.
+    /// Entry names without the prefix. A name that ends with the separator is a subdirectory, and
+    /// any other is a key. An empty name is the key equal to the prefix.
     pub(crate) entries: Vec<Vec<u8>>,
     pub(crate) has_more: bool,
-    /// The first key, if there are so many that it is worth remembering.
+    /// The directory's first key, set if the directory is so large that the caller should cache it.
     pub(crate) first: Option<Vec<u8>>,
 }
 
-/// Lists a folder, or a part of it.
+/// Lists a directory. Returns early with `has_more` set if the entry limit or the time budget is
+/// reached.
 pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listing, ClientError> {
-    assert!(!request.separator.is_empty(), "checked by the callers");
+    assert!(
+        !request.separator.is_empty(),
+        "callers reject an empty separator"
+    );
     let start = Instant::now();
     let mut listing = Listing {
         revision: request.revision,
@@ -96,7 +106,7 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
         });
         let page = page.await?;
         if listing.revision == 0 {
-            // All that follows is of the same moment.
+            // Pin the revision, so that later pages are consistent with this one.
             listing.revision = page.header.map_or(0, |header| header.revision);
         }
         let before = listing.entries.len();
@@ -115,7 +125,10 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             (false, None) => return Ok(listing),
             (false, Some(horizon)) => cursor.advance_to(horizon),
             (true, horizon) => {
-                let last = listing.entries.last().expect("a full page has keys");
+                let last = listing
+                    .entries
+                    .last()
+                    .expect("a response with `more` set contains keys");
                 let is_directory = last.ends_with(&request.separator);
                 let key = [&request.prefix[..], last].concat();
                 let Some(next) = key_after(key, is_directory) else {
@@ -135,7 +148,8 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             None => FIRST_TIME_BUDGET,
             Some(_) => TIME_BUDGET,
         };
-        // One entry tells little, and what is left of a small folder comes at once.
+        // Do not return early with a single entry, or when the next request reads to the end of the
+        // directory.
         let may_return_early = listing.entries.len() > 1 && cursor.horizons_left > 0;
         let is_over_budget = may_return_early && start.elapsed() > time_budget;
         if listing.entries.len() >= ENTRIES_MAX || is_over_budget {
@@ -145,7 +159,7 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
     }
 }
 
-/// How many keys there are below each prefix, itself included.
+/// Returns the number of keys that start with each prefix, including a key equal to the prefix.
 pub(crate) async fn counts(
     client: &Client,
     prefixes: &[Vec<u8>],
@@ -179,7 +193,8 @@ pub(crate) async fn counts(
     Ok(counts)
 }
 
-/// The first key that may have a prefix; no range begins with nothing.
+/// Returns the first key of the range for `prefix`. An empty prefix yields `\0`, because etcd
+/// rejects an empty key.
 pub(crate) fn range_start(prefix: &[u8]) -> Vec<u8> {
     if prefix.is_empty() {
         vec![0]
@@ -188,7 +203,7 @@ pub(crate) fn range_start(prefix: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The end of the range of a prefix.
+/// Returns the exclusive end of the range for `prefix`.
 pub(crate) fn range_end(prefix: &[u8]) -> Vec<u8> {
     if prefix.is_empty() {
         NO_END.to_vec()
@@ -197,7 +212,8 @@ pub(crate) fn range_end(prefix: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The part of a key, whose prefix is gone, that is shown in its folder.
+/// Returns the directory entry for `rest`, a key without its prefix: everything up to and including
+/// the first separator, or all of `rest` if it has none.
 fn child_entry<'k>(rest: &'k [u8], separator: &[u8]) -> &'k [u8] {
     let mut windows = rest.windows(separator.len());
     match windows.position(|window| window == separator) {
@@ -206,7 +222,8 @@ fn child_entry<'k>(rest: &'k [u8], separator: &[u8]) -> &'k [u8] {
     }
 }
 
-/// Where to go on behind a key, or behind everything in a folder; nowhere behind the last possible key.
+/// Returns the first key after `key` or, for a directory, after all keys under it. Returns `None`
+/// if no such key can exist.
 fn key_after(mut key: Vec<u8>, is_directory: bool) -> Option<Vec<u8>> {
     if is_directory {
         return Some(prefix_end(&key)).filter(|end| end != NO_END);
@@ -215,16 +232,19 @@ fn key_after(mut key: Vec<u8>, is_directory: bool) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// How far a listing is.
+/// The position of a skip scan, and the state that determines the end (horizon) of its next range
+/// request.
 #[derive(Debug)]
 struct Cursor {
-    /// The first key that was not looked at.
+    /// The start of the next range request.
     from: Vec<u8>,
-    /// Where the last entry ended: what horizons are measured from.
+    /// The first possible key after the last entry found. Horizons are computed from it.
     anchor: Vec<u8>,
-    /// The number of the horizon; each lies further away than the one before.
+    /// Number of times that the horizon has been widened. A higher value puts it further from
+    /// `anchor`.
     widening: usize,
-    /// Ranges that may end at a horizon; the next one ends with the folder. None where few keys are left.
+    /// Number of further range requests that may end at a horizon. At 0, the next request extends
+    /// to the end of the directory.
     horizons_left: usize,
 }
 
@@ -258,8 +278,11 @@ impl Cursor {
         }
     }
 
-    /// Behind an entry that may be the only one, or the first of very many: one look at names that differ in the last
-    /// letter is cheap, many would be slow before a server far away.
+    /// Returns a cursor at `to` that tries one horizon and then reads to the end of the directory.
+    ///
+    /// It is used after the first entry, which may be the only one or the first of very many. One
+    /// probe for names that differ in the last character is cheap, but many probes would be slow
+    /// over a high-latency link.
     fn probe_once(&self, to: Vec<u8>) -> Self {
         Self {
             widening: HORIZON_WIDTHS.len() - 1,
@@ -273,7 +296,8 @@ impl Cursor {
         self.horizons_left -= 1;
     }
 
-    /// The end of the next range; none if it is the folder's own. `floor` is the length of the folder's prefix.
+    /// Returns the end of the next range request, or `None` to read to the end of the directory.
+    /// `prefix_len` is the length of the directory's prefix.
     fn horizon(&mut self, prefix_len: usize) -> Option<Vec<u8>> {
         if self.horizons_left == 0 {
             return None;

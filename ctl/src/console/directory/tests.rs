@@ -1,4 +1,5 @@
-//! Listing, before a server that has any keys one likes and may exaggerate their number, so that few are like very many.
+//! Tests of directory listing against a mock KV server. The mock can inflate its key counts, so
+//! that a small key set exercises the skip scan.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use super::*;
 
 const REVISION: i64 = 7;
 
-/// Keys without values.
+/// A mock KV service that serves range requests from a set of keys without values.
 #[derive(Clone, Debug)]
 struct MockKv {
     keys: Arc<BTreeSet<Vec<u8>>>,
-    /// Added to every count that is not 0.
+    /// Amount added to every nonzero count in a response.
     count_inflation: i64,
-    /// The most keys in one range that was asked for.
+    /// The largest number of keys that any requested range has covered.
     widest_range: Arc<AtomicUsize>,
 }
 
@@ -55,7 +56,7 @@ impl MockKv {
         }
     }
 
-    /// What lies directly below a prefix, in the plainest way.
+    /// Returns the direct children of `prefix` by brute force, as the reference model.
     fn entries(&self, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u8>> {
         let suffixes = self.keys.iter().filter_map(|key| key.strip_prefix(prefix));
         let entries: BTreeSet<_> = suffixes
@@ -64,19 +65,17 @@ impl MockKv {
         entries.into_iter().collect()
     }
 
-    /// A client of a server that has these keys as long as the test runs.
+    /// Serves the keys for the rest of the test and returns a client for that server.
     async fn serve(&self) -> Client {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("a port");
-        let address = listener.local_addr().expect("bound").to_string();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
         let server = tonic::transport::Server::builder().add_service(KvServer::new(self.clone()));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         let config = Config {
-            endpoints: vec![address.parse().expect("an address")],
+            endpoints: vec![address.parse().unwrap()],
             ..Config::default()
         };
-        Client::new(config).expect("an endpoint")
+        Client::new(config).unwrap()
     }
 }
 
@@ -121,7 +120,7 @@ impl Kv for MockKv {
     }
 }
 
-/// All entries of a folder, in as many answers as it takes.
+/// Returns all entries of a directory, following pagination.
 async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u8>> {
     let mut request = ListRequest {
         prefix: prefix.to_vec(),
@@ -129,11 +128,11 @@ async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u
         ..ListRequest::default()
     };
     let mut entries = Vec::new();
-    // A first key that was remembered changes nothing.
-    let initial = list(client, &request).await.expect("the server answers");
+    // Passing the cached first key must not change the result.
+    let initial = list(client, &request).await.unwrap();
     request.first = initial.first;
     loop {
-        let listing = list(client, &request).await.expect("the server answers");
+        let listing = list(client, &request).await.unwrap();
         assert_eq!(listing.revision, REVISION);
         entries.extend(listing.entries);
         if !listing.has_more {
@@ -146,7 +145,7 @@ async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u
 
 #[tokio::test]
 async fn listing_matches_the_model_for_random_keys() {
-    // Bytes around the separator, and those where a prefix has no next one.
+    // The separator, its neighboring bytes, and the boundary bytes 0x00 and 0xff.
     let alphabet = b"//ab0./\xff\0";
     let mut state = 11_u64;
     let mut sample = |bound: usize| {
@@ -180,7 +179,7 @@ async fn listing_matches_the_model_for_random_keys() {
             let found = list_all(&client, prefix, separator).await;
             assert_eq!(
                 found, expected,
-                "below {prefix:?} by {separator:?} in {:?}",
+                "prefix {prefix:?}, separator {separator:?}, keys {:?}",
                 keys.keys
             );
         }
@@ -205,7 +204,8 @@ async fn large_subdirectories_are_skipped() {
     let entries = list_all(&client, b"/fleet/", b"/").await;
     assert_eq!(entries.len(), 100);
     assert_eq!(entries[99], b"region-099/");
-    // With a first key, nothing asks for all of them, which a server would count.
+    // With a cached first key, no request may span the whole directory, because the server would
+    // count all of its keys.
     keys.widest_range.store(0, Ordering::Relaxed);
     let request = ListRequest {
         prefix: b"/fleet/".to_vec(),
@@ -213,7 +213,7 @@ async fn large_subdirectories_are_skipped() {
         first: Some(key(0).into_bytes()),
         ..ListRequest::default()
     };
-    let listing = list(&client, &request).await.expect("the server answers");
+    let listing = list(&client, &request).await.unwrap();
     assert_eq!(listing.entries[..2], entries[..2]);
     let widest = keys.widest_range.load(Ordering::Relaxed);
     assert!(widest < 1000, "{widest} keys in one range");
@@ -237,8 +237,11 @@ fn horizons_increase_and_stay_within_the_directory() {
         widening: 0,
         horizons_left: usize::MAX,
     };
-    let first = cursor.horizon(7).expect("near");
-    assert_eq!(first, b"/fleet/region-009", "the next folder is within");
+    let first = cursor.horizon(7).unwrap();
+    assert_eq!(
+        first, b"/fleet/region-009",
+        "the first horizon includes the next subdirectory"
+    );
     let mut last = first.clone();
     cursor.advance_to(first);
     while let Some(horizon) = cursor.horizon(7) {

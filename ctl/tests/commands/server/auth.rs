@@ -1,5 +1,5 @@
-//! A server that knows one user, `a`, and one role, `r`, whose permissions are of every form; auth cannot be switched on
-//! until the user `root` has its role.
+//! The mock auth service. User `a` has role `r`, which has every kind of permission. Enabling
+//! authentication fails until a role has been granted.
 
 use quorate_net::grpc::etcdserverpb::auth_server::Auth;
 use quorate_proto::authpb::{Permission, permission::Type};
@@ -8,7 +8,8 @@ use tonic::{Request, Response, Status};
 
 use super::{MockServer, header};
 
-/// The service: calls that answer with a header and nothing else, then the others.
+/// Implements the `Auth` service. The RPCs in braces record the request and return only a header;
+/// the remaining methods are written out in full.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]

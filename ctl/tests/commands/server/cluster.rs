@@ -1,4 +1,4 @@
-//! A cluster of one member, to which a learner may be added.
+//! The mock cluster service: a single member, to which a learner can be added.
 
 use quorate_net::grpc::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Locks and offices that are free.
+//! The mock lock and election services. Every lock is granted immediately.
 
 use quorate_net::grpc::v3electionpb::election_server::Election;
 use quorate_net::grpc::v3lockpb::lock_server::Lock;
@@ -62,7 +62,7 @@ impl Election for MockServer {
         Err(Status::unimplemented("not needed here"))
     }
 
-    /// One after the other, and then no more.
+    /// Reports two successive leaders, then ends the stream.
     async fn observe(
         &self,
         _: Request<epb::LeaderRequest>,
@@ -73,7 +73,7 @@ impl Election for MockServer {
                 header: header(revision),
                 kv: Some(key_value(revision, revision, 1, value)),
             };
-            sender.try_send(Ok(leader)).expect("there is room");
+            sender.try_send(Ok(leader)).unwrap();
         }
         Ok(Response::new(ReceiverStream::new(receiver)))
     }

@@ -1,4 +1,5 @@
-//! A member that can be defragmented, and whose memory grows by 3.5 MiB when it is written to.
+//! The mock maintenance service and metrics endpoint. The reported memory grows by 3.5 MiB after
+//! the first put.
 
 use std::io;
 
@@ -11,7 +12,8 @@ use tonic::{Request, Response, Status};
 
 use super::{MockServer, header};
 
-/// Two clients, one of which calls itself something that would clear a terminal.
+/// Metrics of two clients. One has a user agent with an escape sequence that would clear the
+/// terminal.
 const CLIENT_METRICS: &str = "\
 quorate_client_processor_ratio{address=\"\",agent=\"\",user=\"root\"} 0.01
 quorate_client_processor_ratio{address=\"10.0.0.7\",agent=\"\u{1b}[2J\\\"\",user=\"\"} 0.25
@@ -19,7 +21,8 @@ quorate_client_requests_per_second{address=\"10.0.0.7\",agent=\"\u{1b}[2J\\\"\",
 quorate_client_sent_bytes_per_second{address=\"\",agent=\"\",user=\"root\"} 1.5e+06
 ";
 
-/// Connections that want calls. Who wants a page, whatever its name, gets the metrics.
+/// Accepts connections and yields those that speak gRPC. An HTTP GET for any path is served the
+/// metrics instead.
 pub(super) fn grpc_connections(
     listener: TcpListener,
     mock: MockServer,
@@ -30,7 +33,8 @@ pub(super) fn grpc_connections(
             let (sender, mock) = (sender.clone(), mock.clone());
             tokio::spawn(async move {
                 let mut first = [0];
-                // HTTP/2 begins with `PRI`.
+                // An HTTP/1 request starts with `GET`, whereas the HTTP/2 preface starts with
+                // `PRI`.
                 match stream.peek(&mut first).await {
                     Ok(_) if first == *b"G" => serve_metrics(stream, &mock).await,
                     _ => sender.send(Ok(stream)).await.map_err(io::Error::other),
@@ -59,7 +63,8 @@ async fn serve_metrics(stream: TcpStream, mock: &MockServer) -> io::Result<()> {
     stream.write_all((head + &body).as_bytes()).await
 }
 
-/// The calls that no test needs.
+/// Implements the `Maintenance` service. The RPCs in braces, which no test needs, return
+/// `Unimplemented`.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]

@@ -1,4 +1,5 @@
-//! A server with canned answers, those that a real etcd 3.7.1 gave when the expected outputs were captured.
+//! A mock etcd server. Its canned responses are those that etcd 3.7.1 returned when the expected
+//! outputs were captured.
 
 mod auth;
 mod cluster;
@@ -24,32 +25,32 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long a request may take to come.
+/// Maximum time that a test waits for an expected request.
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What was asked, as text.
+/// The requests that the mock server has recorded, in `Debug` format.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestLog(Arc<(Mutex<Vec<String>>, Condvar)>);
 
 impl RequestLog {
-    /// All of it so far.
+    /// Returns all requests recorded so far.
     pub(crate) fn all(&self) -> Vec<String> {
-        self.0.0.lock().expect("no panic").clone()
+        self.0.0.lock().unwrap().clone()
     }
 
-    /// Waits for a request whose text begins so.
+    /// Blocks until a recorded request starts with `request`. Panics on timeout.
     pub(crate) fn wait_for(&self, request: &str) {
         let (requests, condvar) = &*self.0;
-        let requests = requests.lock().expect("no panic");
+        let requests = requests.lock().unwrap();
         let is_missing = |requests: &mut Vec<String>| !contains_prefix(requests, request);
         let waited = condvar.wait_timeout_while(requests, REQUEST_WAIT_TIMEOUT, is_missing);
-        let timed_out = waited.expect("no panic").1.timed_out();
+        let timed_out = waited.unwrap().1.timed_out();
         assert!(!timed_out, "no {request} within {REQUEST_WAIT_TIMEOUT:?}");
     }
 
     fn add(&self, request: String) {
         let (requests, condvar) = &*self.0;
-        requests.lock().expect("no panic").push(request);
+        requests.lock().unwrap().push(request);
         condvar.notify_all();
     }
 }
@@ -58,7 +59,7 @@ fn contains_prefix(requests: &[String], request: &str) -> bool {
     requests.iter().any(|text| text.starts_with(request))
 }
 
-/// Serves until the process ends; gives the address and what will be asked.
+/// Starts a mock server that runs until the process exits. Returns its address and its request log.
 pub(crate) fn start() -> (SocketAddr, RequestLog) {
     let mock = MockServer::default();
     let requests = mock.requests.clone();
@@ -67,13 +68,9 @@ pub(crate) fn start() -> (SocketAddr, RequestLog) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        runtime.expect("a runtime").block_on(async move {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-                .await
-                .expect("a port");
-            sender
-                .send(listener.local_addr().expect("bound"))
-                .expect("the test waits");
+        runtime.unwrap().block_on(async move {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            sender.send(listener.local_addr().unwrap()).unwrap();
             Server::builder()
                 .add_service(AuthServer::new(mock.clone()))
                 .add_service(KvServer::new(mock.clone()))
@@ -85,13 +82,13 @@ pub(crate) fn start() -> (SocketAddr, RequestLog) {
                 .add_service(WatchServer::new(mock.clone()))
                 .serve_with_incoming(maintenance::grpc_connections(listener, mock))
                 .await
-                .expect("serves");
+                .unwrap();
         });
     });
-    (receiver.recv().expect("the server starts"), requests)
+    (receiver.recv().unwrap(), requests)
 }
 
-/// The lease that everybody gets.
+/// The lease ID that every `LeaseGrant` returns.
 const GRANTED_LEASE_ID: i64 = 1418812034775757623;
 
 #[derive(Clone, Debug, Default)]
@@ -240,7 +237,7 @@ impl Lease for MockServer {
         Err(lease_not_found())
     }
 
-    /// All leases are gone, but for the one that was granted here.
+    /// Renews `GRANTED_LEASE_ID` and reports every other lease as expired.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
@@ -299,7 +296,8 @@ impl Lease for MockServer {
 impl Watch for MockServer {
     type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
-    /// A put and a deletion, then the server ends the watch; from revision 1 on, all is compacted.
+    /// Sends a put and a delete, then cancels the watch. A watch that starts at revision 1 is
+    /// canceled as compacted.
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,

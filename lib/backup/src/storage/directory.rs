@@ -1,7 +1,7 @@
-//! Backups in a folder, which may be on another machine.
+//! A backup target in a local or network-mounted directory, with atomic writes by rename.
 //!
-//! An object is written beside its place, synced, and renamed. What has not got its name after a day was left by a writer
-//! that is gone.
+//! An object is written to a temporary file in its final directory, fsynced, and renamed. A
+//! temporary file that has not been modified for a day is treated as abandoned.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -17,13 +17,13 @@ use crate::catalog::Timeline;
 use crate::head::is_head;
 use crate::object::Object;
 
-/// How the names of objects end that are not whole.
+/// The file name suffix of uploads in progress.
 const TEMP_SUFFIX: &str = ".part";
 
-/// How old these are before they are removed.
+/// The age at which an unmodified temporary file is considered abandoned and deleted.
 const STALE_UPLOAD_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// How much is read at a time.
+/// The buffer size for streaming reads.
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub(super) struct DirectoryTarget {
     root: PathBuf,
 }
 
-/// An object that has not got its name yet.
+/// An upload to a temporary file, which `finish` renames to the object's final path.
 #[derive(Debug)]
 pub(super) struct FileUpload {
     file: File,
@@ -49,7 +49,7 @@ impl DirectoryTarget {
         &self.root
     }
 
-    /// All files below `prefix`, by their paths from the root on.
+    /// Returns the path, relative to the root, and the size of every file under `prefix`.
     pub(super) fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
         let mut files = Vec::new();
         self.walk(prefix, &mut |path, file| {
@@ -70,7 +70,8 @@ impl DirectoryTarget {
             let failed = |error: &io::Error| target_error("list", &path, error);
             let entries = match std::fs::read_dir(&path) {
                 Ok(entries) => entries,
-                // A cluster's part appears with its first object; a place that is not there at all is another thing.
+                // A cluster's directory is created with its first object, so it may not exist yet.
+                // A missing root directory is an error.
                 Err(error) if error.kind() == ErrorKind::NotFound && !directory.is_empty() => {
                     continue;
                 }
@@ -90,7 +91,7 @@ impl DirectoryTarget {
                     Ok(file) if !file.is_dir() => visit(path, file)?,
                     Ok(_) if may_hold_objects(&path) => pending.push(path),
                     Ok(_) => {}
-                    // Another member may have removed it, or given it its name.
+                    // Another member may have deleted or renamed the file since it was listed.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(_) if is_foreign(&path) => {}
                     Err(error) => return Err(failed(&error)),
@@ -109,12 +110,14 @@ impl DirectoryTarget {
     pub(super) fn start_upload(&self, path: &str) -> Result<FileUpload, BackupTargetError> {
         static UPLOADS: AtomicU64 = AtomicU64::new(0);
         let path = self.root.join(path);
-        let directory = path.parent().expect("objects lie in timelines");
+        let directory = path
+            .parent()
+            .expect("an object path has a parent directory");
         create_durably(directory).map_err(|error| target_error("make", directory, &error))?;
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
-        // Another member may write an object of the same name, and in a container it has the
-        // same process id too.
+        // Retry on a name collision: another member may be writing the same object, and in a
+        // container it can have the same process ID.
         loop {
             let (process, number) = (std::process::id(), UPLOADS.fetch_add(1, Ordering::Relaxed));
             let mut temp_path = path.clone().into_os_string();
@@ -168,7 +171,8 @@ impl DirectoryTarget {
             }
             _ => {}
         }
-        // The last object takes its timeline with it; others are not empty.
+        // Remove the timeline's directory if this was its last object. The call fails harmlessly
+        // otherwise.
         if let Some(directory) = path.parent() {
             let _ = std::fs::remove_dir(directory);
         }
@@ -187,7 +191,8 @@ impl DirectoryTarget {
 }
 
 impl FileUpload {
-    /// Synced piece by piece: what reaches a disk all at once holds up whoever else needs it, such as the log.
+    /// Writes and fsyncs one chunk. Flushing a whole snapshot at once would stall other users of
+    /// the disk, such as the WAL.
     pub(super) fn write(&mut self, content: &[u8]) -> Result<(), BackupTargetError> {
         let written = self.file.write_all(content);
         let synced = written.and_then(|()| self.file.sync_data());
@@ -195,7 +200,10 @@ impl FileUpload {
     }
 
     pub(super) fn finish(mut self) -> Result<(), BackupTargetError> {
-        let directory = self.path.parent().expect("objects lie in timelines");
+        let directory = self
+            .path
+            .parent()
+            .expect("an object path has a parent directory");
         let finished = self
             .file
             .sync_all()
@@ -210,7 +218,7 @@ impl FileUpload {
 impl Drop for FileUpload {
     fn drop(&mut self) {
         if !self.is_finished {
-            // It may be the disk that has failed; then the next sweep does it.
+            // If the disk has failed, a later `remove_stale_uploads` deletes the file.
             let _ = std::fs::remove_file(&self.temp_path);
         }
     }
@@ -228,15 +236,15 @@ fn create_durably(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a directory can be a cluster's or a timeline's. Others, such as `lost+found`, are
-/// never opened.
+/// Returns whether `directory` could belong to a cluster or a timeline. Other directories, such as
+/// `lost+found`, are never opened.
 fn may_hold_objects(directory: &str) -> bool {
     let mut names = directory.split('/');
     let cluster = names.next().unwrap_or_default();
     u64::from_str_radix(cluster, 16).is_ok() && names.count() <= 1
 }
 
-/// Whether no member would have created this path, so that an error on it does not matter.
+/// Returns whether `path` is unrelated to backups, so that errors on it can be ignored.
 fn is_foreign(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
         [cluster] => cluster.len() != 16 || !may_hold_objects(path),
@@ -249,7 +257,7 @@ fn is_object(path: &str) -> bool {
     is_head(path) || Object::parse(path, 0).is_some()
 }
 
-/// Whether a member created this file as the temporary copy of an object.
+/// Returns whether `path` names the temporary file of an object upload.
 fn is_temp_file(path: &str) -> bool {
     let name = path.strip_suffix(TEMP_SUFFIX);
     name.and_then(|name| name.rsplit_once('.'))
@@ -272,16 +280,16 @@ mod tests {
 
     #[test]
     fn object_is_visible_only_after_its_upload_finishes() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().unwrap();
         let target = DirectoryTarget::new(directory.path().join("new"));
         assert!(
             target.list("").is_err(),
-            "a place that is not there is no empty place"
+            "listing a missing root directory must fail"
         );
-        let mut upload = target.start_upload("7/a/object").expect("room");
-        upload.write(b"half").expect("room");
+        let mut upload = target.start_upload("7/a/object").unwrap();
+        upload.write(b"half").unwrap();
         let names = |target: &DirectoryTarget| -> Vec<String> {
-            let listed = target.list("7").expect("it is there");
+            let listed = target.list("7").unwrap();
             listed.into_iter().map(|(path, _)| path).collect()
         };
         assert!(
@@ -291,14 +299,14 @@ mod tests {
         );
         drop(upload);
         assert_eq!(names(&target), [""; 0]);
-        let mut upload = target.start_upload("7/a/object").expect("room");
-        upload.write(b"all").expect("room");
-        upload.finish().expect("room");
+        let mut upload = target.start_upload("7/a/object").unwrap();
+        upload.write(b"all").unwrap();
+        upload.finish().unwrap();
         assert_eq!(names(&target), ["7/a/object"]);
-        assert_eq!(&target.read("7/a/object").expect("it is there")[..], b"all");
-        target.remove_stale_uploads("7").expect("it is there");
-        target.remove("7/a/object").expect("it is there");
-        target.remove("7/a/object").expect("nothing to do");
+        assert_eq!(&target.read("7/a/object").unwrap()[..], b"all");
+        target.remove_stale_uploads("7").unwrap();
+        target.remove("7/a/object").unwrap();
+        target.remove("7/a/object").unwrap();
         assert!(!directory.path().join("new/7/a").exists());
     }
 
@@ -313,7 +321,7 @@ mod tests {
 
     #[test]
     fn foreign_files_are_neither_an_error_nor_removed() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("real");
         let foreign = [
             "lost+found/file",
@@ -323,47 +331,44 @@ mod tests {
         let abandoned = format!("{SEGMENT}.12.part");
         for path in foreign.into_iter().chain([abandoned.as_str()]) {
             let path = root.join(path);
-            std::fs::create_dir_all(path.parent().expect("a parent")).expect("writable");
-            let file = File::create(path).expect("writable");
-            file.set_modified(std::time::UNIX_EPOCH).expect("writable");
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            let file = File::create(path).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
         }
-        let link = |to: &str, at: PathBuf| std::os::unix::fs::symlink(to, at).expect("writable");
+        let link = |to: &str, at: PathBuf| std::os::unix::fs::symlink(to, at).unwrap();
         link("loop", root.join("loop"));
         link(".", root.join("0000000000000007/cycle"));
         link("real", directory.path().join("link"));
 
         let target = DirectoryTarget::new(directory.path().join("link/"));
-        put(&target, SEGMENT).expect("writable");
-        let listed = target.list("").expect("readable");
+        put(&target, SEGMENT).unwrap();
+        let listed = target.list("").unwrap();
         assert!(listed.contains(&(SEGMENT.to_owned(), 7)), "{listed:?}");
         assert!(!listed.iter().any(|(path, _)| path.starts_with("lost")));
-        target
-            .remove_stale_uploads("0000000000000007")
-            .expect("writable");
-        target.remove(SEGMENT).expect("writable");
+        target.remove_stale_uploads("0000000000000007").unwrap();
+        target.remove(SEGMENT).unwrap();
         assert!(foreign.iter().all(|path| root.join(path).exists()));
         assert!(!root.join(abandoned).exists());
     }
 
     #[test]
     fn a_failed_rename_leaves_no_temporary_file() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().unwrap();
         let object = directory.path().join(SEGMENT);
-        std::fs::create_dir_all(&object).expect("writable");
-        put(&DirectoryTarget::new(directory.path().into()), SEGMENT)
-            .expect_err("a directory is in the way");
-        let files = std::fs::read_dir(object.parent().expect("a parent"));
-        assert_eq!(files.expect("readable").count(), 1);
+        std::fs::create_dir_all(&object).unwrap();
+        put(&DirectoryTarget::new(directory.path().into()), SEGMENT).unwrap_err();
+        let files = std::fs::read_dir(object.parent().unwrap());
+        assert_eq!(files.unwrap().count(), 1);
     }
 
     #[test]
     fn two_writers_of_one_object_do_not_share_a_temporary_file() {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().unwrap();
         let target = DirectoryTarget::new(directory.path().into());
-        let mut slow = target.start_upload(SEGMENT).expect("writable");
-        put(&target, SEGMENT).expect("writable");
-        slow.write(b"half").expect("writable");
+        let mut slow = target.start_upload(SEGMENT).unwrap();
+        put(&target, SEGMENT).unwrap();
+        slow.write(b"half").unwrap();
         drop(slow);
-        assert_eq!(&target.read(SEGMENT).expect("it exists")[..], b"content");
+        assert_eq!(&target.read(SEGMENT).unwrap()[..], b"content");
     }
 }

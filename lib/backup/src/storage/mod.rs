@@ -1,4 +1,4 @@
-//! Where backups lie: a folder, or a bucket of S3.
+//! The backup target: an object store backed by a directory or an S3 bucket.
 
 mod bucket;
 mod directory;
@@ -13,10 +13,11 @@ use self::directory::DirectoryTarget;
 use crate::catalog::{Catalog, cluster_path};
 use crate::head::{self, Heads};
 
-/// How often the heads are listed when one of them disappears before it is read.
+/// The maximum number of times to list the heads, if a listed head keeps being deleted before it is
+/// read.
 const LISTINGS_MAX: u32 = 3;
 
-/// A place for objects, which appear whole or not at all.
+/// A directory or S3 bucket that stores backup objects. Each object is written atomically.
 #[derive(Clone, Debug)]
 pub struct BackupTarget(Backend);
 
@@ -26,19 +27,19 @@ enum Backend {
     Bucket(Bucket),
 }
 
-/// What a place refused.
+/// A failed operation on a backup target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {operation} {path}: {problem}")]
 pub struct BackupTargetError {
-    /// What was tried: `read`, `write`, `list`, `remove`.
+    /// The operation that failed, such as `read`, `write`, `list` or `remove`.
     pub operation: &'static str,
-    /// The object or directory.
+    /// The path of the object or directory.
     pub path: String,
-    /// The place's own words.
+    /// The error message from the file system or the S3 server.
     pub problem: String,
 }
 
-/// An object on its way. One that is dropped before its end leaves nothing behind that looks like an object.
+/// An upload in progress. Dropping it before [`Upload::finish`] leaves no partial object visible.
 #[derive(Debug)]
 pub struct Upload(UploadBackend);
 
@@ -49,11 +50,11 @@ enum UploadBackend {
 }
 
 impl BackupTarget {
-    /// The place at an address: a path, or `s3://BUCKET/PREFIX`, for which the environment has to say the rest. Nothing is
-    /// asked of it yet.
+    /// Opens a directory path or `s3://BUCKET/PREFIX`. Other S3 settings come from environment
+    /// variables. The target is not accessed until the first operation.
     ///
     /// # Errors
-    /// If the address is none, or the environment lacks something.
+    /// Fails if the address is invalid, or if an S3 setting is missing or invalid.
     pub fn open(address: &str) -> Result<Self, String> {
         if address.is_empty() {
             return Err(
@@ -75,10 +76,10 @@ impl BackupTarget {
         Ok(Self(kind))
     }
 
-    /// What lies there, of one cluster or of all.
+    /// Lists the backups of one cluster, or of all clusters if `cluster` is `None`.
     ///
     /// # Errors
-    /// If the place does not answer.
+    /// Fails if the target cannot be listed.
     pub async fn catalog(&self, cluster: Option<u64>) -> Result<Catalog, BackupTargetError> {
         let prefix = cluster.map(cluster_path).unwrap_or_default();
         Ok(Catalog::new(self.list(&prefix).await?))
@@ -91,10 +92,10 @@ impl BackupTarget {
         }
     }
 
-    /// Reads a cluster's heads, without listing its images and segments.
+    /// Reads a cluster's heads, without listing its snapshots and segments.
     ///
     /// # Errors
-    /// If the target cannot be listed, or a head cannot be read.
+    /// Fails if the target cannot be listed, or a head cannot be read.
     pub async fn heads(&self, cluster: u64) -> Result<Heads, BackupTargetError> {
         let prefix = format!("{}/{}", cluster_path(cluster), head::DIRECTORY);
         let mut listings = 0;
@@ -107,7 +108,8 @@ impl BackupTarget {
                 }
                 match self.read(&path).await {
                     Ok(content) => objects.push((path, content)),
-                    // A successor has deleted it, and its own head may not be in this listing.
+                    // A newer leader has deleted this head. List again, because that leader's own
+                    // head may be missing from this listing.
                     Err(_) if listings < LISTINGS_MAX && !self.contains(&path).await? => {
                         continue 'listing;
                     }
@@ -118,10 +120,10 @@ impl BackupTarget {
         }
     }
 
-    /// Whether an object exists.
+    /// Returns whether an object exists.
     ///
     /// # Errors
-    /// If the target does not respond.
+    /// Fails if the target cannot be accessed.
     pub async fn contains(&self, path: &str) -> Result<bool, BackupTargetError> {
         match &self.0 {
             Backend::Directory(directory) => directory.contains(path),
@@ -129,20 +131,20 @@ impl BackupTarget {
         }
     }
 
-    /// Writes a small object.
+    /// Writes a small object atomically.
     ///
     /// # Errors
-    /// If the place does not take it; then it is not there.
+    /// Fails if the write fails. A partial object is never visible.
     pub async fn put(&self, path: &str, content: Bytes) -> Result<(), BackupTargetError> {
         let mut upload = self.start_upload(path, content.len() as u64)?;
         upload.write(content).await?;
         upload.finish().await
     }
 
-    /// Begins an object of this length.
+    /// Starts a streaming upload of an object whose size is `bytes`.
     ///
     /// # Errors
-    /// If the place does not take it.
+    /// Fails if the directory or the temporary file cannot be created.
     pub fn start_upload(&self, path: &str, bytes: u64) -> Result<Upload, BackupTargetError> {
         Ok(Upload(match &self.0 {
             Backend::Directory(directory) => {
@@ -154,10 +156,10 @@ impl BackupTarget {
         }))
     }
 
-    /// Reads a small object.
+    /// Reads a whole object into memory. Use [`Self::fetch`] for large objects.
     ///
     /// # Errors
-    /// If the place does not give all of it.
+    /// Fails if the object cannot be read completely.
     pub async fn read(&self, path: &str) -> Result<Bytes, BackupTargetError> {
         match &self.0 {
             Backend::Directory(directory) => directory.read(path),
@@ -165,10 +167,10 @@ impl BackupTarget {
         }
     }
 
-    /// Reads an object piece by piece.
+    /// Streams an object, passing each chunk to `on_chunk`.
     ///
     /// # Errors
-    /// If the place does not give all of it, or with what `take` refuses.
+    /// Fails if the object cannot be read completely, or if `on_chunk` returns an error.
     pub async fn fetch<E: From<BackupTargetError>>(
         &self,
         path: &str,
@@ -180,10 +182,10 @@ impl BackupTarget {
         }
     }
 
-    /// Removes an object; one that is not there is fine.
+    /// Deletes an object. Deleting a missing object succeeds.
     ///
     /// # Errors
-    /// If it is still there.
+    /// Fails if the object cannot be deleted.
     pub async fn remove(&self, path: &str) -> Result<(), BackupTargetError> {
         match &self.0 {
             Backend::Directory(directory) => directory.remove(path),
@@ -191,11 +193,11 @@ impl BackupTarget {
         }
     }
 
-    /// Removes what writers that did not come to their end have left of a cluster's objects in a folder. A bucket has a rule
-    /// for that.
+    /// Deletes the temporary files that interrupted uploads left in a cluster's directory. Does
+    /// nothing for an S3 bucket, where a lifecycle rule must remove incomplete uploads.
     ///
     /// # Errors
-    /// If the place refuses.
+    /// Fails if the directory cannot be listed or a file cannot be deleted.
     pub fn remove_stale_uploads(&self, cluster: u64) -> Result<(), BackupTargetError> {
         match &self.0 {
             Backend::Directory(directory) => directory.remove_stale_uploads(&cluster_path(cluster)),
@@ -203,7 +205,7 @@ impl BackupTarget {
         }
     }
 
-    /// The folder, where it is one.
+    /// Returns the root directory, or `None` if the target is an S3 bucket.
     pub fn directory(&self) -> Option<&Path> {
         match &self.0 {
             Backend::Directory(directory) => Some(directory.root()),
@@ -213,10 +215,10 @@ impl BackupTarget {
 }
 
 impl Upload {
-    /// Adds the next bytes.
+    /// Appends `content` to the object.
     ///
     /// # Errors
-    /// If the place does not take them.
+    /// Fails if the target rejects the write or cannot be reached.
     pub async fn write(&mut self, content: Bytes) -> Result<(), BackupTargetError> {
         match &mut self.0 {
             UploadBackend::Directory(file_upload) => file_upload.write(&content),
@@ -224,10 +226,10 @@ impl Upload {
         }
     }
 
-    /// Gives the object its name. Then it is durable.
+    /// Publishes the object under its final name. The object is durable once this returns.
     ///
     /// # Errors
-    /// If the place does not take it.
+    /// Fails if the target rejects the write or cannot be reached.
     pub async fn finish(self) -> Result<(), BackupTargetError> {
         match self.0 {
             UploadBackend::Directory(file_upload) => file_upload.finish(),

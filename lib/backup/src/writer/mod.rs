@@ -1,14 +1,15 @@
-//! The backup protocol as a sans-IO state machine. See `docs/internals/backups.md`.
+//! The backup writer, as a sans-IO state machine. See `docs/internals/backups.md`.
 //!
 //! ```text
-//!   follower ──► Search: read the heads, confirm leadership, find the timeline in the own log
+//!   follower ──► TimelineSearch: read the heads, confirm leadership, match the local log
 //!                   └──► Session: announce, check for other writers, upload; repeat
-//!                           ├──► Images: take and upload full backups
+//!                           ├──► SnapshotScheduler: take and upload full snapshots
 //!                           └──► Upkeep: look for missing objects, apply retention
 //! ```
 //!
-//! A driver feeds [`Writer::observe`] and executes the actions of [`Writer::poll`]. Any action may
-//! fail, or take effect arbitrarily late. Nothing here reads a clock or touches the target.
+//! A driver reports the member's status to [`Writer::observe`] and executes the actions from
+//! [`Writer::poll`]. Any action may fail, or take effect arbitrarily late. This module never reads
+//! a clock or accesses the backup target.
 
 mod search;
 mod seek;
@@ -30,10 +31,10 @@ use crate::head::Heads;
 use crate::moment::Moment;
 use crate::timestamps::{ClockReading, Observation, Timestamps};
 
-/// The delay after a failure.
+/// The delay before retrying a failed action.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A step of the wall clock that is reported.
+/// The smallest jump of the wall clock that is reported as [`Notice::ClockStep`].
 const CLOCK_STEP_MIN_MS: u64 = 2_000;
 
 /// The identity and the backup flags of a member.
@@ -44,26 +45,26 @@ pub struct Settings {
     pub cluster: u64,
     /// The member id.
     pub member: u64,
-    /// A random number that is different for each process.
+    /// A random writer ID, which must be different for each process.
     pub writer: u64,
-    /// See [`crate::Segment::lease_ttl_min`].
+    /// The minimum lease TTL in seconds, recorded in [`crate::Segment::lease_ttl_min`].
     pub lease_ttl_min: i64,
-    /// The longest time between two full backups.
+    /// The maximum interval between two full snapshots.
     pub image_interval: Duration,
-    /// How long every state stays restorable; forever if unset.
+    /// How long every state stays restorable. `None` keeps backups forever.
     pub retention: Option<Duration>,
 }
 
-/// The actions of one lane run one at a time. Lanes run concurrently, so that a large upload or
-/// listing never delays the log.
+/// A queue of actions that run one at a time. Different lanes run concurrently, so a large upload
+/// or listing never delays the backup of the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Heads and segments.
+    /// Reads and writes heads and log segments.
     Log,
-    /// Full backups.
+    /// Takes and uploads full snapshots.
     Image,
-    /// Audits and retention.
+    /// Audits the backup target and deletes expired objects.
     Upkeep,
 }
 
@@ -71,28 +72,28 @@ pub enum Lane {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Action {
-    /// Read applied entries from the member's WAL: [`Outcome::Entries`].
+    /// Read applied entries from the member's WAL. Results in [`Outcome::Entries`].
     CopyLog {
-        /// The first entry.
+        /// The index of the first entry to read.
         first: u64,
-        /// The last entry that may be returned.
+        /// The highest index that may be returned.
         last: u64,
         /// Stop after about this many bytes.
         bytes_max: u64,
     },
-    /// Pin the member's current state: [`Outcome::Taken`].
+    /// Pin the store's current state for a full snapshot. Results in [`Outcome::Taken`].
     TakeImage,
-    /// Upload the pinned state to this path, and release it: [`Outcome::Uploaded`].
+    /// Upload the pinned snapshot to this path, then release it. Results in [`Outcome::Uploaded`].
     UploadImage(String),
-    /// Release the pinned state.
+    /// Release the pinned snapshot without uploading it.
     DiscardImage,
-    /// Read the cluster's heads: [`Outcome::Heads`].
+    /// Read the cluster's heads. Results in [`Outcome::Heads`].
     ReadHeads,
-    /// List all of the cluster's objects: [`Outcome::Catalog`].
+    /// List all of the cluster's objects. Results in [`Outcome::Catalog`].
     List,
-    /// Read an object: [`Outcome::Content`].
+    /// Read the object at this path. Results in [`Outcome::Content`].
     Read(String),
-    /// Check that an object exists: [`Outcome::Exists`].
+    /// Check whether the object at this path exists. Results in [`Outcome::Exists`].
     Probe(String),
     /// Write an object.
     Put(String, Bytes),
@@ -106,22 +107,22 @@ pub enum Action {
 pub enum Outcome {
     /// The action succeeded.
     Done,
-    /// The entries, or none if the WAL no longer has the first one.
+    /// The entries read from the WAL. Empty if the first requested entry has been purged.
     Entries(Vec<Entry>),
-    /// The pinned state.
+    /// The store's state has been pinned for a full snapshot.
     Taken {
-        /// Its last entry.
+        /// The index of the last Raft entry applied to the snapshot.
         index: u64,
-        /// Its revision.
+        /// The store revision of the snapshot.
         revision: i64,
-        /// The time just after it was pinned.
+        /// The wall-clock time just after the snapshot was pinned.
         time: Moment,
     },
-    /// The size of the uploaded object.
+    /// The size of the uploaded snapshot, in bytes.
     Uploaded(u64),
-    /// The heads.
+    /// The cluster's heads, as read from the backup target.
     Heads(Heads),
-    /// The listing.
+    /// The listing of the cluster's objects.
     Catalog(Catalog),
     /// The object's content.
     Content(Bytes),
@@ -133,11 +134,13 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
-    /// This leader started the timeline with this path, at this entry.
+    /// This leader started a new timeline. Holds the timeline's path and the next Raft index to
+    /// upload.
     Started(String, u64),
-    /// This leader continues the timeline with this path, at this entry.
+    /// This leader resumed an existing timeline. Holds the timeline's path and the next Raft index
+    /// to upload.
     Resumed(String, u64),
-    /// A full backup of this time and size was stored.
+    /// A full snapshot was uploaded. Holds its time and its size in bytes.
     ImageStored(Moment, u64),
     /// Retention deleted this many objects.
     Removed(usize),
@@ -147,25 +150,27 @@ pub enum Notice {
     Failed(String),
     /// A deletion failed and will be retried.
     RemoveFailed(String),
-    /// The log is being backed up again after a failure.
+    /// Log backup has resumed after a failure.
     Recovered,
-    /// Some states within the retention can no longer be restored, for this reason.
+    /// Some states within the retention period can no longer be restored. Holds the reason.
     Lost(String),
     /// Another cluster with the same id has written to the timeline with this path.
     Conflict(String),
-    /// The time of the entries jumps by this many milliseconds.
+    /// The wall clock jumped by this many milliseconds, and so do the timestamps of the entries.
     ClockStep(i64),
 }
 
-/// The backup protocol of one member.
+/// The state machine that writes one member's backups. It writes only while the member is the
+/// leader.
 #[derive(Debug)]
 pub struct Writer {
     context: Context,
     role: Role,
-    /// The role that issued each lane's running action. Results for an earlier role are dropped.
+    /// For each lane, the `epoch` of the role that issued the running action. Results from an
+    /// earlier epoch are dropped.
     running: [Option<u64>; 3],
     epoch: u64,
-    /// Whether the driver holds a pinned state that no role wants.
+    /// Whether the driver holds a pinned snapshot from an earlier role, which must be released.
     must_discard: bool,
     retry_at: Option<Duration>,
 }
@@ -177,22 +182,23 @@ enum Role {
     Writing(Box<Session>),
 }
 
-/// The state that outlives a role.
+/// The writer's state that persists across role changes.
 #[derive(Debug, Default)]
 struct Context {
     settings: Settings,
     now: ClockReading,
     timestamps: Timestamps,
-    /// The term in which this member leads.
+    /// The current Raft term, if this member is the leader.
     term: Option<u64>,
-    /// The start of the last linearizable read in that term.
+    /// The start time of the last successful linearizable read in `term`.
     confirmed: Option<ClockReading>,
-    /// The logical clock minus the monotonic clock, in milliseconds. The logical clock is never
-    /// behind the wall clock or any heartbeat that was read, and never goes back.
+    /// The hybrid logical clock minus the monotonic clock, in milliseconds. The logical clock never
+    /// goes backward, and is never behind the wall clock or any heartbeat read from the backup
+    /// target.
     clock_offset: i64,
     /// The wall clock minus the monotonic clock at the last observation.
     wall_offset: Option<i64>,
-    /// The logical time of `confirmed`.
+    /// The value of `confirmed` on the hybrid logical clock, in milliseconds.
     heartbeat: i64,
     /// The applied index when the member began to shut down.
     stop_at: Option<u64>,
@@ -200,7 +206,7 @@ struct Context {
 }
 
 impl Writer {
-    /// The writer of a member that is starting.
+    /// Creates the writer for a starting member, initially as a follower.
     pub fn new(settings: Settings) -> Self {
         Self {
             context: Context {
@@ -216,8 +222,8 @@ impl Writer {
         }
     }
 
-    /// Records the member's status. Every member must report each change within milliseconds,
-    /// and a confirmed status several times per second.
+    /// Records the member's Raft status. Every member must report each change within milliseconds,
+    /// and a status confirmed by a linearizable read several times per second.
     pub fn observe(&mut self, observation: &Observation) {
         let context = &mut self.context;
         context.timestamps.record(observation);
@@ -238,8 +244,8 @@ impl Writer {
         }
     }
 
-    /// The next action to start. Call it until it returns `None`, after each input and at least
-    /// several times per second.
+    /// Returns the next action to start. Call this until it returns `None`, after each input and at
+    /// least several times per second.
     pub fn poll(&mut self, now: ClockReading) -> Option<(Lane, Action)> {
         self.context.now = now;
         for lane in [Lane::Log, Lane::Image, Lane::Upkeep] {
@@ -247,7 +253,7 @@ impl Writer {
                 continue;
             }
             if lane == Lane::Image && std::mem::take(&mut self.must_discard) {
-                // No role waits for the result.
+                // `u64::MAX` matches no epoch, so the result of the discard is ignored.
                 self.running[lane as usize] = Some(u64::MAX);
                 return Some((lane, Action::DiscardImage));
             }
@@ -316,7 +322,7 @@ impl Writer {
         }
     }
 
-    /// Starts a final upload of everything that has been observed.
+    /// Starts a final upload of all entries that have been applied so far.
     pub fn stop(&mut self) {
         self.context.stop_at = Some(self.context.timestamps.applied());
         self.retry_at = None;
@@ -325,12 +331,12 @@ impl Writer {
         }
     }
 
-    /// Continues after [`Writer::stop`], which then only served to flush.
+    /// Resumes normal operation after [`Writer::stop`], for a caller that only wanted to flush.
     pub fn resume(&mut self) {
         self.context.stop_at = None;
     }
 
-    /// Whether the final upload has succeeded or failed.
+    /// Returns whether the final upload started by [`Writer::stop`] has succeeded or failed.
     pub fn is_stopped(&self) -> bool {
         self.context.stop_at.is_some_and(|index| match &self.role {
             Role::Follower => true,
@@ -340,7 +346,8 @@ impl Writer {
         })
     }
 
-    /// The monotonic time since which this leader's backup has been incomplete.
+    /// Returns the monotonic time since which the backup has been lagging, or `None` if it is up to
+    /// date or this member is a follower.
     pub fn behind_since(&self) -> Option<Duration> {
         match &self.role {
             Role::Follower => None,
@@ -349,13 +356,13 @@ impl Writer {
         }
     }
 
-    /// Whether another cluster with the same id is writing to the target, or has left timelines
-    /// that keep a restore from choosing this cluster's.
+    /// Returns whether another cluster with the same ID is writing to the backup target, or has
+    /// left timelines that prevent a restore from selecting this cluster's backup.
     pub fn has_conflict(&self) -> bool {
         matches!(&self.role, Role::Writing(session) if session.has_conflict(&self.context))
     }
 
-    /// The events since the last call.
+    /// Returns the notices that have accumulated since the last call.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.context.notices)
     }
@@ -370,7 +377,7 @@ impl Writer {
 
 impl Context {
     fn term(&self) -> u64 {
-        self.term.expect("only a leader has a role that writes")
+        self.term.expect("only a leader writes backups")
     }
 
     fn confirm(&mut self, at: ClockReading) {
@@ -379,7 +386,7 @@ impl Context {
         self.heartbeat = self.clock_offset.saturating_add(millis(at));
     }
 
-    /// Makes the logical clock later than `time` from `now` on.
+    /// Advances the hybrid logical clock, if necessary, so that it is later than `time` at `now`.
     fn advance_clock(&mut self, time: i64, now: ClockReading) {
         let offset = time.saturating_sub(millis(now)).saturating_add(1);
         self.clock_offset = self.clock_offset.max(offset);

@@ -1,9 +1,10 @@
-//! How a leader finds its timeline.
+//! Selects the timeline that a leader writes to, fencing off deposed leaders and clones of the
+//! cluster.
 //!
-//! It continues a timeline only if its own log contains everything that earlier writers announced
-//! there. Otherwise it starts a new one. Both decisions wait for a linearizable read that began
-//! after the target was read: without that, a deposed leader would take its successor's entries
-//! for those of another cluster.
+//! A leader continues a timeline only if its own Raft log contains every position that earlier
+//! writers announced in that timeline's heads. Otherwise, it starts a new timeline. Both decisions
+//! wait for a linearizable read that began after the backup target was read. Without that read, a
+//! deposed leader would mistake its successor's entries for those of another cluster.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -20,34 +21,36 @@ use crate::moment::Moment;
 use crate::object::{Kind, Object};
 use crate::segment::Segment;
 
-/// How many timelines without a current head are examined, and how many segments of each.
+/// The maximum number of timelines without a current head to examine. [`SEGMENTS_MAX`] limits the
+/// segments read from each.
 const HEADLESS_MAX: usize = 3;
 const SEGMENTS_MAX: usize = 16;
 
-/// Why a leader has no timeline.
+/// The reason why a leader needs to select a timeline.
 #[derive(Debug)]
 pub(super) enum SearchReason {
-    /// It may continue an existing one.
+    /// The leader was just elected, and may continue an existing timeline.
     Elected,
-    /// The WAL no longer has the entries that follow this head.
+    /// The entries that follow this head have been purged from the WAL.
     Gap(Head),
-    /// A writer with a later term has taken over from this head. If the leader is still
-    /// confirmed after seeing that, the other writer belongs to a clone.
+    /// Another writer with the same or a later term has taken over this head's timeline. If a
+    /// quorum still confirms this leader afterward, the other writer belongs to a clone of the
+    /// cluster.
     Overtaken(Head, Fork),
-    /// The original cluster has reclaimed the timeline with this path, so this is the clone.
+    /// This cluster is a clone: the original cluster has reclaimed the timeline with this path.
     Cloned(String),
 }
 
 #[derive(Debug)]
 pub(super) struct TimelineSearch {
-    /// The monotonic time since which the backup has been behind.
+    /// The monotonic time since which the backup has been lagging.
     pub(super) since: Duration,
     reason: SearchReason,
     step: Step,
     heads: Heads,
-    /// When the target was last read.
+    /// The monotonic time of the last read from the backup target.
     read_at: Duration,
-    /// The most recently written one is last.
+    /// The timelines that this leader might continue, with the most recently written last.
     candidates: Vec<Candidate>,
     headless: Vec<HeadlessTimeline>,
     has_listed: bool,
@@ -67,11 +70,12 @@ enum Step {
 struct Candidate {
     /// The head to continue from.
     head: Head,
-    /// The positions that have yet to be found in the own log.
+    /// The announced positions that have not yet been verified against the local Raft log.
     unchecked: Vec<Position>,
 }
 
-/// A timeline that was last written by version 0.1.0. Its position is read from its segments.
+/// A timeline last written by version 0.1.0, which writes no heads. Its log position is recovered
+/// from its segments.
 #[derive(Debug)]
 struct HeadlessTimeline {
     head: Head,
@@ -108,7 +112,7 @@ impl TimelineSearch {
             Step::Compare(lookup) | Step::Start(lookup) => lookup.action(),
             Step::List => Action::List,
             Step::ReadSegment => Action::Read(self.headless.last()?.segments.last()?.path.clone()),
-            Step::Choose => unreachable!("a step was just chosen"),
+            Step::Choose => unreachable!("`choose` never returns `Step::Choose`"),
         })
     }
 
@@ -221,8 +225,14 @@ impl TimelineSearch {
     }
 
     fn on_segment(&mut self, content: Bytes) {
-        let mut timeline = self.headless.pop().expect("one of its segments was read");
-        let object = timeline.segments.pop().expect("it was read");
+        let mut timeline = self
+            .headless
+            .pop()
+            .expect("a segment is read only for a headless timeline");
+        let object = timeline
+            .segments
+            .pop()
+            .expect("the segment that was read is still listed");
         let Kind::Segment { first, last } = object.kind else {
             return;
         };
@@ -274,7 +284,8 @@ impl TimelineSearch {
             SearchReason::Overtaken(old, fork) => {
                 context.notices.push(Notice::Conflict(old.timeline.clone()));
                 head.fork = Some(fork.clone());
-                // If the clone has moved on to another timeline, the lineage is now the clone's.
+                // If the clone has already started a later timeline in this lineage, leave the
+                // lineage to the clone.
                 let mut heads = self.heads.valid.iter();
                 let moved = heads.any(|it| it.lineage == old.lineage && it.timeline > old.timeline);
                 Some(old).filter(|_| !moved)
@@ -291,7 +302,8 @@ impl TimelineSearch {
     }
 }
 
-/// Whether this leader may write to a timeline, provided that its log matches.
+/// Returns whether this leader may write to `timeline`, provided that its Raft log matches: the
+/// timeline has not forked, and no other writer has the same or a later term.
 fn may_write_to(heads: &Heads, timeline: &str, context: &Context) -> bool {
     let is_earlier = |head: &Head| {
         head.term < context.term()
@@ -308,7 +320,8 @@ fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
         {
             continue;
         }
-        // The latest writer has checked the positions before its own end.
+        // The latest writer has already verified the positions before its `end`, so only the rest
+        // need checking.
         let announced = heads.for_timeline(&head.timeline).map(|it| it.announced);
         candidates.push(Candidate {
             head: head.clone(),

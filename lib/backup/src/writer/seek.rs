@@ -1,11 +1,12 @@
-//! Computes a [`Position`] in the member's own log, by reading back to the last non-empty entry.
+//! Computes a [`Position`] in the local Raft log by scanning backward to the last non-empty entry.
 
 use quorate_proto::raftpb::Entry;
 
 use super::Action;
 use crate::head::{Position, fingerprint};
 
-/// Each election adds one empty entry. After this many in a row, the fingerprint is unknown.
+/// The maximum number of consecutive empty entries to scan before leaving the fingerprint unknown.
+/// Each election appends one empty entry.
 const EMPTY_ENTRIES_MAX: u64 = 4096;
 
 #[derive(Debug)]
@@ -34,7 +35,8 @@ impl PositionLookup {
         }
     }
 
-    /// Takes the result of [`Seek::action`], and returns the position once it is known.
+    /// Consumes the entries read for [`PositionLookup::action`]. Returns the position, or `None` if
+    /// another read is needed.
     pub(super) fn complete(&mut self, entries: &[Entry]) -> Option<Position> {
         let Some(entry) = entries
             .first()

@@ -1,12 +1,12 @@
-//! One leader's writes to one timeline, in rounds.
+//! Uploads the Raft log to one timeline in rounds, with fencing against concurrent writers.
 //!
 //! ```text
-//!   announce the position in the own head ─► read all heads ─► upload up to it ─► record the end
+//!   announce a position in our head ─► read all heads ─► upload up to it ─► record the new end
 //! ```
 //!
-//! Every writer publishes its head before it reads the others', as in Dekker's algorithm. Of two
-//! concurrent writers at least one therefore sees the other, so entries of diverged logs never
-//! meet in one timeline, although the target offers no locks or conditional writes.
+//! Every writer publishes its own head before it reads the other heads, as in Dekker's algorithm.
+//! Of two concurrent writers, at least one therefore sees the other. Entries from diverged logs
+//! never mix in one timeline, even though the backup target offers no locks or conditional writes.
 
 use std::time::Duration;
 
@@ -22,40 +22,47 @@ use crate::moment::Moment;
 use crate::object::segment_path;
 use crate::segment::Builder;
 
-/// A round starts when an entry has waited this long, or a segment has this many bytes.
+/// An upload round starts when an entry has waited this long, or when the segment reaches
+/// [`SEGMENT_BYTES`].
 const SEGMENT_AGE: Duration = Duration::from_secs(3);
 const SEGMENT_BYTES: usize = 8 << 20;
 
-/// An idle leader still updates its head, to show that the backup is complete.
+/// The interval at which an idle leader rewrites its head, to show that the backup is still
+/// complete.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Bounds a round, so that heartbeats continue during a catch-up.
+/// Limits the segments uploaded in one round, so that heartbeats continue while the backup catches
+/// up.
 const SEGMENTS_PER_ROUND: usize = 16;
 
-/// The WAL thread does nothing else while it copies.
+/// The approximate size limit of one WAL read. It is small because the WAL thread does nothing else
+/// while it copies entries.
 const COPY_BYTES: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Session {
-    /// The content of the next head.
+    /// This writer's head, as it will next be written to the backup target.
     head: Head,
-    /// The positions of earlier writers that were found in the own log. Unset once the heads,
-    /// read after the first own one was written, have shown no others.
+    /// Set while this writer is still claiming the timeline. Holds the positions of earlier writers
+    /// that were verified against the local log. The claim succeeds if the heads, read again after
+    /// this writer's first head was written, show no other position.
     claim: Option<Vec<Position>>,
     is_new: bool,
-    /// Uploads may reach this entry: it was announced, and no other writer has appeared since.
+    /// The highest Raft index that may be uploaded: it has been announced, and a later read of the
+    /// heads found no competing writer.
     upload_limit: u64,
     step: Step,
-    /// The first entry that is neither uploaded nor in `segment`.
+    /// The index of the first entry that has been neither uploaded nor added to `segment`.
     next_index: u64,
     segment: Builder,
-    /// Whether the WAL no longer has `next`.
+    /// Whether the entry at `next_index` has been purged from the WAL.
     has_gap: bool,
     uploads: usize,
-    /// When the last round ended, or when the backup fell behind if none has.
+    /// The monotonic time at which the last round ended. Before the first round, the time at which
+    /// the backup began to lag.
     last_round: Duration,
     is_round_due: bool,
-    /// `Head::end` as it is in the target.
+    /// The value of [`Head::end`] that was last written to the backup target.
     recorded_end: Option<u64>,
     snapshots: SnapshotScheduler,
     upkeep: Upkeep,
@@ -63,7 +70,8 @@ pub(super) struct Session {
 
 #[derive(Debug)]
 enum Step {
-    /// Between rounds, entries are copied early, before a checkpoint can purge them.
+    /// No round is running. Entries are copied into the segment in advance, before a checkpoint can
+    /// purge them from the WAL.
     Idle,
     LookUpPosition(PositionLookup),
     Announce,
@@ -120,7 +128,8 @@ impl Session {
         if matches!(self.step, Step::Idle) && self.is_due(context) {
             self.uploads = 0;
             self.step = if self.claim.is_some() {
-                // A claim announces nothing new, in case it turns out to be a clone's.
+                // While claiming the timeline, announce no new position, in case the timeline turns
+                // out to belong to a clone.
                 Step::Announce
             } else if applied > self.head.announced.index {
                 Step::LookUpPosition(PositionLookup::new(applied))
@@ -183,12 +192,18 @@ impl Session {
     }
 
     fn put_segment(&self, context: &Context) -> Action {
-        let (first, last) = self.segment.range().expect("it is not empty");
+        let (first, last) = self
+            .segment
+            .range()
+            .expect("the segment to upload is not empty");
         assert!(
             last <= self.upload_limit,
             "only announced entries are uploaded"
         );
-        let sample = context.timestamps.sample(last).expect("it was applied");
+        let sample = context
+            .timestamps
+            .sample(last)
+            .expect("every uploaded entry has been applied");
         let (revision, time) = (sample.revision, sample.until.wall);
         let settings = &context.settings;
         Action::Put(
@@ -198,7 +213,8 @@ impl Session {
         )
     }
 
-    /// Returns the reason if the leader has to leave the timeline.
+    /// Handles the outcome of an action on the log lane. Returns a reason if the leader must leave
+    /// this timeline and search for another.
     pub(super) fn complete(
         &mut self,
         context: &mut Context,
@@ -300,7 +316,8 @@ impl Session {
         if self.next_index <= self.upload_limit && self.uploads < SEGMENTS_PER_ROUND {
             self.step = Step::Fill;
         } else if is_busy && !self.has_gap && context.stop_at.is_none() {
-            // The next round is near, and its announcement records the end too.
+            // Skip the head write: another round will start soon, and its announcement records the
+            // new end.
             self.end_round(context);
         } else {
             self.step = Step::Record;
@@ -313,7 +330,7 @@ impl Session {
         self.is_round_due = false;
     }
 
-    /// Whether the last round succeeded, and no other has started.
+    /// Returns whether the last round succeeded and the next round has not started.
     pub(super) fn is_between_rounds(&self) -> bool {
         matches!(self.step, Step::Idle) && !self.is_round_due
     }
@@ -323,7 +340,8 @@ impl Session {
     }
 
     pub(super) fn behind_since(&self, context: &Context) -> Option<Duration> {
-        // A target that hangs or fails is reported on an idle cluster too.
+        // Treat an overdue heartbeat as lag, so that a hanging or failing target is reported even
+        // on an idle cluster.
         let is_overdue = context.now.monotonic > self.last_round + 2 * HEARTBEAT_INTERVAL;
         let stalled = (is_overdue || self.claim.is_some()).then_some(self.last_round);
         let reasons = [

@@ -1,26 +1,28 @@
-//! When a leader takes a full backup.
+//! Schedules a leader's full snapshots by age and by log growth, with exponential backoff after
+//! failures.
 
 use std::time::Duration;
 
 use super::{Action, Context, Notice, Outcome, RETRY_INTERVAL, unexpected};
 use crate::object::{Kind, Object, snapshot_path};
 
-/// A restore replays the log after an image. A new image is due when that log is this many times
-/// as large as the last one, and at least [`LOG_BYTES_MIN`].
+/// A new snapshot is due when the log since the last snapshot is this many times that snapshot's
+/// size, and at least [`LOG_BYTES_MIN`]. This limits how much log a restore must replay.
 const LOG_TO_SNAPSHOT_RATIO: u64 = 4;
 const LOG_BYTES_MIN: u64 = 1 << 30;
 
-/// Taking an image is expensive, so retries back off up to this delay.
+/// The cap on the retry backoff. Retries back off because taking a snapshot is expensive.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScheduler {
     step: Step,
-    /// The timeline's newest image. After a leader change it is unknown until the first audit.
+    /// The timeline's newest snapshot. After a leader change, it is unknown until the first audit.
     newest: Option<Object>,
-    /// The size of the log after it.
+    /// The size of the log segments uploaded since the newest snapshot, in bytes.
     log_bytes: u64,
-    /// The monotonic time since which the latest state has not been restorable.
+    /// The monotonic time since which the latest state has not been restorable, or `None` if it is
+    /// restorable.
     needed_since: Option<Duration>,
     retry_at: Duration,
     retry_interval: Duration,
@@ -31,20 +33,22 @@ enum Step {
     #[default]
     Idle,
     Take,
-    /// The driver holds the image until its index has been announced.
+    /// The driver keeps the snapshot pinned until its index has been announced in this leader's
+    /// head.
     Pinned(Object),
     Upload(Object),
     Discard,
 }
 
 impl SnapshotScheduler {
-    /// Requests an image because the latest state cannot be restored.
+    /// Requests a new snapshot because the latest state cannot be restored.
     pub(super) fn request(&mut self, since: Duration) {
         self.newest = None;
         self.needed_since.get_or_insert(since);
     }
 
-    /// Records that an audit found the latest state restorable from `image`.
+    /// Records that the latest state can be restored from `snapshot` and the `log_bytes` of
+    /// segments after it.
     pub(super) fn on_restorable(&mut self, snapshot: &Object, log_bytes: u64) {
         self.newest = Some(snapshot.clone());
         self.log_bytes = log_bytes;
@@ -63,7 +67,7 @@ impl SnapshotScheduler {
         self.needed_since
     }
 
-    /// The index of the image that the driver holds.
+    /// Returns the Raft index of the pinned snapshot that is waiting to be uploaded, if any.
     pub(super) fn pinned_index(&self) -> Option<u64> {
         match &self.step {
             Step::Pinned(snapshot) => Some(snapshot.last()),
@@ -71,7 +75,8 @@ impl SnapshotScheduler {
         }
     }
 
-    /// Whether a shutdown has nothing to wait for.
+    /// Returns whether a shutdown may proceed: no snapshot is in progress, and either none is
+    /// needed or the last attempt failed.
     pub(super) fn is_settled(&self) -> bool {
         let has_failed = !self.retry_interval.is_zero();
         matches!(self.step, Step::Idle) && (self.needed_since.is_none() || has_failed)
@@ -98,7 +103,8 @@ impl SnapshotScheduler {
                 });
                 Some(Action::UploadImage(path))
             }
-            // A held image blocks compaction.
+            // Release the snapshot while uploads are failing, because a pinned snapshot blocks
+            // compaction.
             Step::Pinned(_) if is_failing => {
                 self.step = Step::Discard;
                 Some(Action::DiscardImage)
@@ -110,7 +116,8 @@ impl SnapshotScheduler {
     fn is_due(&self, context: &Context) -> bool {
         let is_old = |snapshot: &Object| {
             let now = context.now.wall;
-            // An image from the future is replaced too, or a clock step would suspend retention.
+            // A snapshot with a future timestamp is replaced too. Otherwise, a clock jump would
+            // suspend retention.
             let age = now.since(snapshot.time).max(snapshot.time.since(now));
             let log_bytes_max = snapshot
                 .bytes

@@ -1,8 +1,8 @@
-//! Audits and retention: a leader checks that the target still holds what was written, and
-//! deletes what has expired.
+//! Backup audits and retention: the leader verifies that the target still holds the uploaded
+//! objects, and deletes expired objects.
 //!
-//! Retention deletes only in the leader's own lineage, and only objects before an image that the
-//! same listing showed. Such a deletion stays safe however long it is delayed.
+//! Retention deletes only objects in the leader's own lineage that precede a snapshot in the same
+//! listing. Such a deletion stays safe however long it is delayed.
 
 use std::time::Duration;
 
@@ -13,17 +13,20 @@ use crate::head::{Head, Heads, is_head};
 use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
 use crate::object::Object;
 
-/// How often the newest image is checked, and the shortest time between two audits.
+/// The interval for checking that the newest snapshot exists. It is also the minimum interval
+/// between audits.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Spaces audits so that they list one page of 1,000 objects every five seconds on average.
+/// The delay between audits, per listed segment. On average, audits then request one page of 1,000
+/// objects every five seconds.
 const AUDIT_INTERVAL_PER_OBJECT: Duration = Duration::from_millis(5);
 
-/// A new writer deletes nothing for this long. If it is a clone, the original reclaims the
-/// timeline first.
+/// The grace period during which a new writer deletes nothing. If the writer belongs to a clone of
+/// the cluster, the original cluster reclaims the timeline in this time.
 const RETENTION_DELAY: Duration = Duration::from_secs(20);
 
-/// Deletions usually fail for lack of a permission, which a quick retry does not change.
+/// The delay before retrying a failed deletion. It is long because the usual cause is a missing
+/// permission.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How long another cluster counts as running after its last heartbeat was seen.
@@ -32,21 +35,21 @@ const CONFLICT_DURATION: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     step: Step,
-    /// The heads as the last round read them.
+    /// The heads that the last upload round read from the backup target.
     heads: Heads,
     check_at: Duration,
     audit_at: Duration,
     remove_at: Duration,
-    /// The result of the last audit's retention.
+    /// The paths that the last audit found to be expired, and that are waiting to be deleted.
     expired: Vec<String>,
-    /// The oldest image that the last audit found.
+    /// The oldest snapshot that the last audit found.
     oldest: Option<Object>,
-    /// The first missing entry that was reported.
+    /// The first missing Raft index that the last audit found, kept to avoid reporting it again.
     missing: Option<u64>,
     has_audited: bool,
-    /// When a heartbeat of another cluster was last seen.
+    /// The monotonic time at which a new heartbeat from another cluster was last seen.
     conflict_seen_at: Option<Duration>,
-    /// Whether a restore without `--timeline` would not use this lineage.
+    /// Whether a restore without `--timeline` would select another lineage, or fail as ambiguous.
     is_shadowed: bool,
 }
 
@@ -55,7 +58,8 @@ enum Step {
     #[default]
     Idle,
     Probe,
-    /// Holds what was known before the listing began, since later uploads may be missing from it.
+    /// A listing is running. The fields hold the state from before it began, because the listing
+    /// may omit later uploads.
     List {
         end: u64,
         snapshot: Option<Object>,
@@ -154,7 +158,8 @@ impl Upkeep {
                 },
                 Ok(Outcome::Catalog(catalog)),
             ) => {
-                // A listing cannot judge an image that was stored while it ran.
+                // Skip the audit if a snapshot was uploaded during the listing, because the listing
+                // may omit it.
                 if snapshot.as_ref() == snapshots.newest() {
                     let id = context.settings.cluster;
                     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
@@ -238,7 +243,8 @@ impl Upkeep {
         let oldest = timeline.images.first();
         let missing = oldest.and_then(missing_after);
         let lost_snapshot = self.oldest.take().or_else(|| snapshots.newest().cloned());
-        // Retention, by this leader or a deposed one, leaves an image that is old enough.
+        // A missing snapshot is not a loss if retention deleted it. Retention, by this leader or a
+        // deposed one, always leaves a snapshot older than the retention period.
         let retention = context.settings.retention.unwrap_or(Duration::MAX);
         let is_too_new = |snapshot: &Object| context.now.wall.since(snapshot.time) < retention;
         let lost_snapshot = lost_snapshot
@@ -276,7 +282,8 @@ impl Upkeep {
         timeline: &Timeline,
         all: &Inventory,
     ) {
-        // A predecessor that was forked, or is still being written, holds a clone's entries too.
+        // Skip earlier timelines that have forked or are still being written, because they also
+        // hold a clone's entries.
         let started = Timeline::start_time(&own_head.timeline)
             .unwrap_or_default()
             .0;
@@ -302,8 +309,8 @@ impl Upkeep {
         let objects = objects.unwrap_or_default();
         self.expired = objects.iter().map(|it| it.path.clone()).collect();
 
-        // A head outlives its objects, which would otherwise look like another lineage. A head
-        // that records a fork outlives the forked timeline.
+        // Delete a head only after its timeline's objects, which would otherwise look like another
+        // lineage. Delete a head that records a fork only after the forked timeline's objects.
         let emptied = lineage.iter().take_while(|it| it.newest().is_none());
         let has_objects = |path: &str| {
             let mut timelines = all.timelines().iter().map(|it| &it.timeline);

@@ -1,4 +1,4 @@
-//! Small pages for plain HTTP, as Go's library writes them.
+//! Helpers for plain HTTP endpoints, with responses that match Go's `net/http`.
 
 #[cfg(not(madsim))]
 pub mod profiles;
@@ -10,12 +10,12 @@ use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use http_body_util::Full;
 
-/// What goes back.
+/// An HTTP response with a fully buffered body.
 pub type HttpResponse = Response<Full<Bytes>>;
 
 const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 
-/// A plain text with a newline, as Go's library writes errors.
+/// Returns a plain-text error response with a trailing newline, like Go's `http.Error`.
 pub fn error(code: StatusCode, text: &str) -> HttpResponse {
     let mut response = plain(format!("{text}\n"));
     *response.status_mut() = code;
@@ -26,7 +26,7 @@ pub fn error(code: StatusCode, text: &str) -> HttpResponse {
     response
 }
 
-/// A plain text.
+/// Returns a `200 OK` response with a plain-text body.
 pub fn plain(text: String) -> HttpResponse {
     let mut response = Response::new(Full::from(text));
     response

@@ -1,7 +1,7 @@
-//! `/debug/pprof/`: what runs in this process, at the paths and in the format of Go's profiles.
+//! The `/debug/pprof/` endpoints, with the paths, headers and formats of Go's `net/http/pprof`.
 //!
-//! Owns the paths, texts and headers. A profile of the processors is real; Go's other profiles tell of Go's runtime,
-//! which is not here, and say so instead of pretending.
+//! The CPU profile and the command line are supported. Go's other profiles describe the Go runtime,
+//! so their endpoints return `501 Not Implemented` with an explanation.
 
 use std::time::Duration;
 
@@ -15,13 +15,15 @@ use super::{HttpResponse, error};
 pub use crate::compat::http_endpoints_profiles::*;
 use crate::profile::{self, ProfileError};
 
-/// The path of the index.
+/// The path of the index page, and the prefix of all profile paths.
 pub(super) const PREFIX: &str = "/debug/pprof/";
 
-/// As Go, unless `seconds` says otherwise.
+/// The duration of a CPU profile if the request has no `seconds` parameter. Go has the same
+/// default.
 const SECONDS_DEFAULT: u64 = 30;
 
-/// Go's profiles, and what to look at instead of those that are not here.
+/// The names of Go's profiles, each with the reason why it is unavailable. The reason is empty for
+/// supported profiles.
 const PROFILES: [(&str, &str); 11] = [
     ("allocs", "Quorate does not track allocations"),
     (
@@ -48,12 +50,13 @@ const PROFILES: [(&str, &str); 11] = [
     ),
 ];
 
-/// Whether a path is answered here.
+/// Returns whether `path` is a pprof endpoint.
 pub fn handles_path(path: &str) -> bool {
     path.starts_with(PREFIX) || Some(path) == PREFIX.strip_suffix('/')
 }
 
-/// The answer to a path that [`owns`] takes, in a process that was called like this.
+/// Handles a request whose path satisfies [`handles_path`]. `arguments` is the process's command
+/// line, which the `cmdline` endpoint returns.
 pub async fn respond<B>(request: &Request<B>, arguments: &[String]) -> HttpResponse {
     let Some(name) = request.uri().path().strip_prefix(PREFIX) else {
         return redirect_to_index();

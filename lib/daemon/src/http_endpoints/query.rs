@@ -1,6 +1,6 @@
-//! The query of a URL, read as forms are encoded.
+//! Parses URL query strings in the `application/x-www-form-urlencoded` format.
 
-/// The values of `name`, in order.
+/// Returns the decoded values of the parameter `name`, in order. Malformed pairs are skipped.
 pub fn values(query: Option<&str>, name: &str) -> Vec<String> {
     let pairs = query
         .unwrap_or("")
@@ -16,7 +16,7 @@ pub fn values(query: Option<&str>, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// The text with `+` and `%41` resolved; none if it is not well formed, which drops the pair.
+/// Decodes `+` and percent escapes. Returns `None` for a malformed escape or invalid UTF-8.
 pub(crate) fn form_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();

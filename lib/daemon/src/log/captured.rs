@@ -1,9 +1,9 @@
-//! Log lines that a test wants to see.
+//! Captures log output for assertions in tests.
 
 use super::{LogConfig, Logger};
 pub use crate::compat::log_captured::*;
 
-/// The lines of what `work` logs.
+/// Runs `work` and returns the lines that it logs on the current thread.
 pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {
     let (sender, receiver) = std::sync::mpsc::channel();
     let mut logger = Logger::new(config);
@@ -12,9 +12,10 @@ pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {
     receiver.try_iter().collect()
 }
 
-/// Replaces the two parts that change from run to run.
+/// Makes a JSON log line comparable across runs: replaces the timestamp with `TS` and removes the
+/// caller's line number.
 pub fn normalize(line: &str) -> String {
-    let value: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
+    let value: serde_json::Value = serde_json::from_str(line).expect("the log line is valid JSON");
     let (time, caller) = (
         value["ts"].as_str().unwrap(),
         value["caller"].as_str().unwrap(),

@@ -1,17 +1,18 @@
-//! Where log lines go and in which shape, once it has been said.
+//! The parsed logging configuration: level, format, outputs and rotation.
 
 use std::path::PathBuf;
 
-/// How and where to log.
+/// The logging configuration of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// `--log-level`.
+    /// The minimum level to log (`--log-level`).
     pub level: LogLevel,
-    /// `--log-format`: JSON lines, or text for people.
+    /// Whether to write human-readable console lines instead of JSON (`--log-format`).
     pub console: bool,
-    /// `--log-outputs`; each place once.
+    /// The log destinations, without duplicates (`--log-outputs`).
     pub outputs: Vec<LogOutput>,
-    /// `--log-rotation-config-json`, if files are to be rotated.
+    /// The rotation policy for log files, or `None` to disable rotation
+    /// (`--log-rotation-config-json`).
     pub rotation: Option<Rotation>,
 }
 
@@ -26,47 +27,47 @@ impl Default for LogConfig {
     }
 }
 
-/// From which level on lines are written.
+/// The minimum severity of the lines to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
-    /// Everything.
+    /// Logs everything, including debug details.
     Debug,
-    /// What an operator may want to know.
+    /// Logs routine events, warnings and errors.
     Info,
-    /// What an operator should look at.
+    /// Logs warnings and errors.
     Warn,
-    /// What went wrong.
+    /// Logs only errors.
     Error,
-    /// Only what ends the process.
+    /// Logs only fatal errors, which terminate the process.
     Panic,
-    /// The same, a step higher.
+    /// Logs only fatal errors, like [`LogLevel::Panic`].
     Fatal,
 }
 
-/// One place for log lines.
+/// A destination for log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOutput {
     /// Standard error.
     Stderr,
     /// Standard output.
     Stdout,
-    /// The journal of systemd.
+    /// The systemd journal.
     Journal,
-    /// A file, appended to.
+    /// A file, opened in append mode.
     File(PathBuf),
 }
 
-/// When a log file makes way for a new one, and how long it is kept afterwards.
+/// The policy for rotating a log file and for retaining the rotated files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// A file does not grow beyond this, but for a single line that is longer.
+    /// The maximum file size in bytes. Only a file with a single oversized line can exceed it.
     pub bytes_max: u64,
-    /// After so many days a file is removed; 0 is never.
+    /// The number of days after which a rotated file is deleted, or 0 for no age limit.
     pub age_days_max: u64,
-    /// So many files are kept beside the current one; 0 is all.
+    /// The maximum number of rotated files to keep, or 0 to keep all.
     pub backups_max: usize,
-    /// Whether names of files carry this machine's time instead of UTC.
+    /// Whether the names of rotated files use local time instead of UTC.
     pub local_time: bool,
-    /// Whether they are compressed, by gzip.
+    /// Whether rotated files are compressed with gzip.
     pub compress: bool,
 }

@@ -1,6 +1,7 @@
-//! The journal of systemd, by its own protocol: one datagram a line, with fields beside the text.
+//! Log output to the systemd journal, using its native protocol: one datagram per line, with
+//! metadata fields.
 //!
-//! A line that the journal does not accept in time goes to standard error.
+//! A line that the journal does not accept in time is written to standard error.
 
 use std::cell::RefCell;
 use std::io::{self, Write as _};
@@ -10,23 +11,23 @@ use std::time::Duration;
 
 use super::line::Line;
 
-/// A journal that takes nothing for this long does not get the line.
+/// The timeout for sending a line to the journal. After it, the line goes to standard error.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Where the journal listens.
+/// The path of journald's native protocol socket.
 const SOCKET: &str = "/run/systemd/journal/socket";
 
-/// An open way to the journal.
+/// A connection to the systemd journal.
 pub(super) struct Journal {
     socket: UnixDatagram,
-    /// The name that lines are found by: the last part of the binary's path.
+    /// The `SYSLOG_IDENTIFIER` of each line: the file name of the running binary.
     identifier: String,
-    /// Reused, so that a failed allocation can be logged.
+    /// A reusable buffer, so that an out-of-memory error can be logged without allocating.
     datagram: RefCell<Vec<u8>>,
 }
 
 impl Journal {
-    /// The journal of this machine.
+    /// Connects to the local systemd journal.
     pub(super) fn open() -> io::Result<Self> {
         Self::open_at(Path::new(SOCKET))
     }
@@ -46,7 +47,7 @@ impl Journal {
         })
     }
 
-    /// Hands a line over.
+    /// Sends a line to the journal, falling back to standard error if the send fails.
     pub(super) fn write(&self, line: &Line) -> io::Result<()> {
         let text = line.text.trim_end_matches('\n');
         let mut fields = self.datagram.borrow_mut();
@@ -66,7 +67,7 @@ impl Journal {
     }
 }
 
-/// As syslog counts.
+/// Maps a log level to its syslog priority.
 fn priority(level: &str) -> &'static str {
     match level {
         "debug" => "7",
@@ -77,7 +78,8 @@ fn priority(level: &str) -> &'static str {
     }
 }
 
-/// A text of several lines comes with its length instead of an end.
+/// Appends one field in the journal's wire format: `NAME=value`, or a length-prefixed value if it
+/// contains a newline.
 fn append_field(fields: &mut Vec<u8>, name: &str, value: &str) {
     fields.extend_from_slice(name.as_bytes());
     if value.contains('\n') {
@@ -142,7 +144,7 @@ mod tests {
             journal.write(&line("info", "one too many\n")).unwrap();
             started.elapsed() >= WRITE_TIMEOUT
         };
-        // Its queue is full after some hundred lines.
+        // The socket's queue fills up after a few hundred lines.
         assert!((0..10_000).any(is_late));
     }
 
@@ -152,7 +154,8 @@ mod tests {
         let path = directory.path().join("socket");
         let error = Journal::open_at(&path).map(drop).unwrap_err();
         assert!(error.to_string().starts_with(&path.display().to_string()));
-        // One that goes away while the process runs costs no line: they go to standard error.
+        // If the journal stops while the process is running, lines go to standard error instead of
+        // being lost.
         let listening = UnixDatagram::bind(&path).unwrap();
         let journal = Journal::open_at(&path).unwrap();
         drop(listening);

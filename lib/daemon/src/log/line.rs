@@ -1,4 +1,4 @@
-//! The text of one line.
+//! Formats a `tracing` event as a JSON or console log line, in etcd's format.
 
 use std::fmt::{self, Write as _};
 
@@ -6,10 +6,11 @@ use jiff::{Timestamp, ZonedDateTime};
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
-/// The field that holds further fields as one JSON object.
+/// The name of a special field that holds a JSON object. The object's members are logged as
+/// top-level fields.
 const EXTRA_FIELDS: &str = "more";
 
-/// Now, in the time zone of this machine, as etcd writes it: microseconds, and `Z` for UTC.
+/// Returns the current local time in etcd's log format: microsecond precision, with `Z` for UTC.
 pub(super) fn timestamp() -> String {
     format_timestamp(&ZonedDateTime::now())
 }
@@ -23,14 +24,14 @@ fn format_timestamp(time: &ZonedDateTime) -> String {
     format!("{}{zone}", time.strftime("%Y-%m-%dT%H:%M:%S%.6f"))
 }
 
-/// A line, and what an output may want to know of it.
+/// A formatted log line, with the metadata that outputs need.
 #[derive(Clone)]
 pub(super) struct Line {
-    /// All of it, with its newline.
+    /// The complete line, including the trailing newline.
     pub(super) text: String,
-    /// The level as written.
+    /// The level name, as it appears in `text`.
     pub(super) level: &'static str,
-    /// File and line of the source.
+    /// The source location, as `directory/file.rs:line`.
     pub(super) caller: String,
 }
 
@@ -39,8 +40,8 @@ impl Line {
         self.level == "fatal"
     }
 
-    /// Formats a line of the logger itself, with one field. `message` must need no escaping, and
-    /// `value` must be JSON.
+    /// Formats one of the logger's own messages, with a single field, into `text`. `message` must
+    /// need no escaping, and `value` must be valid JSON.
     fn fill(
         mut self,
         time: impl fmt::Display,
@@ -69,7 +70,7 @@ impl Line {
     }
 }
 
-/// An empty fatal line with enough capacity for [`out_of_memory`].
+/// Returns an empty fatal line, preallocated with enough capacity for [`out_of_memory`].
 pub(super) fn spare() -> Line {
     Line {
         text: String::with_capacity(512),
@@ -78,7 +79,8 @@ pub(super) fn spare() -> Line {
     }
 }
 
-/// Fills `spare` without allocating. The time is UTC, because a time zone lookup may allocate.
+/// Formats the out-of-memory message into `spare` without allocating. The time is UTC, because a
+/// time zone lookup may allocate.
 pub(super) fn out_of_memory(spare: Line, console: bool) -> Line {
     let message = "out of memory: an allocation failed";
     let remedy = r#""raise the memory limit (ulimit -d, ulimit -v) or add memory""#;
@@ -91,7 +93,7 @@ pub(super) fn out_of_memory(spare: Line, console: bool) -> Line {
     )
 }
 
-/// The line that reports `count` dropped lines.
+/// Returns a warning line that reports `count` dropped lines.
 pub(super) fn dropped(count: u64, console: bool) -> Line {
     let message = "dropped log lines because this output was stalled or failing";
     let line = Line {
@@ -106,7 +108,7 @@ pub(super) fn dropped(count: u64, console: bool) -> Line {
     )
 }
 
-/// The line of `event`.
+/// Formats `event` as a console line if `console` is set, and as JSON otherwise.
 pub(super) fn format(event: &Event<'_>, timestamp: &str, console: bool) -> Line {
     let mut fields = Fields {
         message: String::new(),
@@ -151,7 +153,8 @@ pub(super) fn format(event: &Event<'_>, timestamp: &str, console: bool) -> Line 
     }
 }
 
-/// The file with its directory: enough to find it, and as short as etcd's.
+/// Formats a source location as `directory/file.rs:line`, keeping only the last directory, as etcd
+/// does.
 fn caller(file: &str, line: u32) -> String {
     let start = file
         .rmatch_indices('/')
@@ -161,7 +164,7 @@ fn caller(file: &str, line: u32) -> String {
 }
 
 fn quoted(text: &str) -> String {
-    serde_json::to_string(text).expect("a text is JSON")
+    serde_json::to_string(text).expect("serializing a string cannot fail")
 }
 
 /// Collects an event's message and the JSON of its other fields.
@@ -172,7 +175,7 @@ struct Fields {
 }
 
 impl Fields {
-    /// Adds a field whose value is JSON already.
+    /// Adds a field whose value is already encoded as JSON.
     fn add(&mut self, field: &Field, json: &str) {
         let (comma, colon) = if self.console {
             (", ", ": ")
@@ -182,13 +185,14 @@ impl Fields {
         if !self.fields.is_empty() {
             self.fields.push_str(comma);
         }
-        write!(self.fields, "{}{colon}{json}", quoted(field.name())).expect("a string takes all");
+        write!(self.fields, "{}{colon}{json}", quoted(field.name()))
+            .expect("writing to a String cannot fail");
     }
 
     fn add_members(&mut self, members: &str) {
         if !members.is_empty() {
             let comma = if self.fields.is_empty() { "" } else { "," };
-            write!(self.fields, "{comma}{members}").expect("a string takes all");
+            write!(self.fields, "{comma}{members}").expect("writing to a String cannot fail");
         }
     }
 
@@ -224,7 +228,8 @@ impl Visit for Fields {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        // Fields whose names are known only at run time come as one JSON object.
+        // `tracing` needs static field names, so dynamically named fields arrive as one JSON
+        // object.
         let object = value
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'));

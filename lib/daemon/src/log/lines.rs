@@ -1,8 +1,8 @@
-//! Lines that every process writes.
+//! Log messages that members and proxies have in common.
 
 use tracing::info;
 
-/// How the process was called.
+/// Logs the command line of the process.
 pub fn running(arguments: &[String]) {
     info!(args = ?arguments, "Running: ");
 }

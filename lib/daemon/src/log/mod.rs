@@ -1,16 +1,18 @@
-//! Log lines in etcd's shape, so that what reads etcd's logs reads ours.
+//! Non-blocking structured logging in etcd's format, so that tools that parse etcd's logs keep
+//! working.
 //!
-//! Owns the process-wide receiver of `tracing` events. A line is formatted by the caller and
-//! written by one thread per output, so logging never blocks. Call [`flush`] before the process
-//! exits; fatal lines flush by themselves. Spans are not looked at.
+//! This module provides the global `tracing` subscriber. The calling thread formats each line, and
+//! one thread per output writes it. Call [`flush`] before the process exits; fatal lines are
+//! flushed automatically. Spans are ignored.
 //!
 //! ```text
-//! {"level":"info","ts":"2026-08-20T15:13:15.123456+0100","caller":"log/lines.rs:42","msg":"…","field":…}
+//! {"level":"info","ts":"2026-08-20T15:13:15.123456+0100","caller":"log/lines.rs:42","msg":"…",…}
 //! 2026-08-20T15:13:15.123456+0100<tab>info<tab>log/lines.rs:42<tab>…<tab>{"field": …}
 //! ```
 //!
-//! Fields keep their type; one given with `?` whose text is a JSON array (as that of a list of strings is) becomes an
-//! array. An error event with the target [`FATAL`] is written with level `fatal`.
+//! Fields keep their types. A field recorded with `?` becomes a JSON array if its `Debug` output is
+//! one, as for a list of strings. An error event with the target [`FATAL`] is written with level
+//! `fatal`.
 
 pub mod captured;
 mod config;
@@ -38,22 +40,22 @@ pub use self::queue::dropped_lines;
 use self::queue::Queue;
 use self::sink::Sink;
 
-/// The target of events that tell why the process ends.
+/// The `tracing` target for events that report why the process is exiting.
 pub const FATAL: &str = "fatal";
 
 /// How long a flush waits for a stalled output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How much longer it waits for a fatal line, after dropping the lines in front of it.
+/// The additional time that a flush waits for a fatal line, after dropping the other queued lines.
 const FATAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queues of the logger that [`init`] installed.
 static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 
-/// Sends this process's log lines where `config` says, from now on.
+/// Installs the global logger with the level, format and outputs in `config`.
 ///
 /// # Errors
-/// When an output cannot be opened, or a receiver was installed before.
+/// Fails if an output cannot be opened, or if a global subscriber is already installed.
 pub fn init(config: &LogConfig) -> Result<(), String> {
     let logger = Logger::open(config)?;
     let queues = logger.queues.clone();
@@ -102,10 +104,11 @@ fn flush_queues(queues: &[Arc<Queue>]) {
     }
 }
 
-/// The same for a process that is no member: lines go to stderr, and the first says how it was called.
+/// Installs a logger that writes to stderr, and logs the command line. The proxies use this instead
+/// of [`init`].
 ///
 /// # Errors
-/// When a receiver was installed before.
+/// Fails if a global subscriber is already installed.
 pub fn to_stderr(level: LogLevel, arguments: &[String]) -> Result<(), String> {
     init(&LogConfig {
         level,
@@ -115,17 +118,17 @@ pub fn to_stderr(level: LogLevel, arguments: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Receives the events of `tracing`.
+/// The `tracing` subscriber, which formats each event and queues it for every output.
 struct Logger {
-    /// The most talkative level of our own events.
+    /// The most verbose level that is logged for Quorate's own crates.
     level: Level,
-    /// Whether events without [`FATAL`] are dropped.
+    /// Whether only events with the target [`FATAL`] are logged.
     fatal_only: bool,
     console: bool,
     queues: Vec<Arc<Queue>>,
     /// Held while a line is queued, so that all outputs get the lines in the same order.
     order: Mutex<()>,
-    /// See [`captured`].
+    /// A channel that receives a copy of each line, for tests. See [`captured`].
     captured: Option<Sender<String>>,
 }
 
@@ -142,7 +145,7 @@ impl Logger {
         Ok(logger)
     }
 
-    /// A logger without outputs.
+    /// Creates a logger without outputs.
     fn new(config: &LogConfig) -> Self {
         let level = match config.level {
             LogLevel::Debug => Level::DEBUG,
@@ -161,7 +164,8 @@ impl Logger {
         }
     }
 
-    /// Libraries below us are heard only when something is wrong: their debug lines are many.
+    /// Returns whether to log an event. Dependencies are limited to warnings and errors, because
+    /// their debug output is too verbose.
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
         let is_own_crate = target.starts_with("quorate") || target == FATAL;

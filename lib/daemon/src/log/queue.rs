@@ -12,23 +12,25 @@ use std::time::{Duration, Instant};
 
 use super::line::{self, Line};
 
-/// Absorbs a burst, or minutes of ordinary logging while a collector restarts.
+/// The size limit of each queue, in bytes. It absorbs a burst, or minutes of normal logging while a
+/// log collector restarts.
 const BYTES_MAX: usize = 2 << 20;
 
-/// The queue is allocated for this many lines up front, so it never allocates under its lock.
+/// The maximum number of queued lines. The capacity is preallocated, so the queue never allocates
+/// under its lock.
 const LINES_MAX: usize = 8192;
 
-/// An output that cannot keep up is told about dropped lines at most this often.
+/// The minimum interval between reports of dropped lines to an output that still has a backlog.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// The number of log lines that this process has dropped, summed over its outputs.
+/// Returns the number of log lines that this process has dropped, summed over its outputs.
 pub fn dropped_lines() -> u64 {
     DROPPED.load(Ordering::Relaxed)
 }
 
-/// The lines that wait for one output.
+/// A bounded queue of lines waiting to be written to one output.
 pub(super) struct Queue {
     console: bool,
     state: Mutex<State>,
@@ -43,7 +45,7 @@ struct State {
     bytes: usize,
     is_writing: bool,
     is_closed: bool,
-    /// Dropped lines that the output has not been told about.
+    /// The number of dropped lines that have not yet been reported in this output.
     unreported: u64,
     /// Preallocated for [`Queue::push_out_of_memory`].
     spare: Option<Line>,
@@ -107,8 +109,8 @@ impl Queue {
         );
     }
 
-    /// If a fatal line is queued, drops all other lines so that a slow output gets to it. Returns
-    /// whether there is one.
+    /// If a fatal line is queued, drops all non-fatal lines so that a slow output writes the fatal
+    /// line next. Returns whether a fatal line is queued.
     pub(super) fn skip_to_fatal(&self) -> bool {
         let mut state = self.lock();
         if !state.lines.iter().any(Line::is_fatal) {
@@ -171,7 +173,8 @@ impl Queue {
 }
 
 impl State {
-    /// An empty queue takes a line of any length.
+    /// Returns whether `line` fits within the queue's limits. An empty queue accepts a line of any
+    /// length.
     fn fits(&self, line: &Line) -> bool {
         self.lines.is_empty()
             || (self.lines.len() < LINES_MAX && self.bytes + line.text.len() <= BYTES_MAX)
@@ -203,7 +206,8 @@ mod tests {
         }
     }
 
-    /// A queue whose writer is blocked in its first write until the sender is dropped.
+    /// Returns a queue whose writer thread is blocked in its first write until the returned sender
+    /// is dropped.
     fn stalled() -> (Arc<Queue>, Sender<()>, Receiver<String>) {
         let (resume, resumed) = channel::<()>();
         let (output, written) = channel();

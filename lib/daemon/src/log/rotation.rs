@@ -1,12 +1,12 @@
-//! A log file that makes way for a new one when it is full, with the file names that etcd's library gives.
+//! Size-based log rotation, with the same file names as lumberjack, the library that etcd uses.
 //!
-//! Owns the file, the names beside it, and their removal and compression, which happens on a thread of its own.
-//! A line is never split between two files, and never lost because a file cannot be renamed: then the old one grows.
+//! A background thread deletes and compresses rotated files. A line is never split between two
+//! files. If rotation fails, the current file keeps growing, so no line is lost.
 //!
 //! ```text
-//! etcd.log                                 the current one
-//! etcd-2026-11-23T22-43-05.978.log         one that was full at that time, by UTC unless `localtime` is set
-//! etcd-2026-11-23T20-01-44.120.log.gz      the same, compressed
+//! etcd.log                               the current file
+//! etcd-2026-11-23T22-43-05.978.log       rotated at that time (UTC unless `localtime` is set)
+//! etcd-2026-11-23T20-01-44.120.log.gz    rotated and compressed
 //! ```
 
 use std::collections::BTreeSet;
@@ -25,22 +25,25 @@ use jiff::{SignedDuration, ToSpan, ZonedDateTime};
 use super::Rotation;
 use super::whole_lines::WholeLines;
 
-/// Of a first file; later ones have the mode of the one before.
+/// The permissions of the first log file. After a rotation, the new file inherits the mode of its
+/// predecessor.
 const FILE_MODE: u32 = 0o600;
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const GZIP_SUFFIX: &str = ".gz";
 
-/// The current file.
+/// A log file that is rotated when it reaches its size limit.
 pub(super) struct RotatingFile {
     files: LogFileSet,
     file: WholeLines<File>,
-    /// How long the file is.
+    /// The size of the current file, in bytes.
     bytes: u64,
-    /// Wakes the thread that looks after the old files, which ends with this.
+    /// Wakes the thread that deletes and compresses rotated files. The thread exits when this
+    /// sender is dropped.
     cleanup_trigger: SyncSender<()>,
 }
 
-/// What both threads know.
+/// The log file's path and rotation policy, which together identify its rotated files. The writer
+/// and the cleanup thread each hold a copy.
 #[derive(Clone)]
 struct LogFileSet {
     path: PathBuf,
@@ -48,7 +51,8 @@ struct LogFileSet {
 }
 
 impl RotatingFile {
-    /// Goes on with the file at `path`, or makes it.
+    /// Opens the file at `path` for appending, creating it if necessary, and starts the cleanup
+    /// thread.
     pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let files = LogFileSet {
             path: path.to_owned(),
@@ -63,14 +67,14 @@ impl RotatingFile {
             .mode(FILE_MODE)
             .open(path)?;
         let bytes = file.metadata()?.len();
-        // One waiting call is enough: the thread looks at everything each time.
+        // One pending wakeup is enough, because each cleanup scans all files.
         let (cleanup_trigger, triggers) = sync_channel(1);
         let cleanup_files = files.clone();
         std::thread::Builder::new()
             .name("log-files".to_owned())
             .spawn(move || {
                 while triggers.recv().is_ok() {
-                    // Where would one say so? The next call tries again.
+                    // The logger has nowhere to report its own errors. The next cleanup retries.
                     let _ = cleanup_files.clean_up(&cleanup_files.now());
                 }
             })?;
@@ -83,11 +87,11 @@ impl RotatingFile {
         })
     }
 
-    /// Appends a line, to a new file if it would not fit.
+    /// Appends a line, first rotating the file if the line would exceed the size limit.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let bytes = line.len() as u64;
         if self.bytes > 0 && self.bytes + bytes > self.files.rotation.bytes_max {
-            // If that fails there is still the old file.
+            // If rotation fails, keep appending to the current file.
             let _ = self.rotate();
         }
         self.file.write(line)?;
@@ -99,7 +103,7 @@ impl RotatingFile {
         let old = self.file.writer.metadata()?;
         let rotated = self.files.unused_rotated_path(self.files.now())?;
         match fs::rename(&self.files.path, &rotated) {
-            // Another process has moved it away.
+            // Another process has already moved or deleted the file.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -111,17 +115,18 @@ impl RotatingFile {
             }
         }
         self.bytes = 0;
-        // If a call waits already, it has not looked yet.
+        // If the channel is full, the pending cleanup has not started yet and will see the rotated
+        // file.
         let _ = self.cleanup_trigger.try_send(());
         Ok(())
     }
 }
 
-/// A new file with mode and, as far as that is permitted, owner of another.
+/// Creates an empty file with the mode of `other` and, if permitted, its owner.
 fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
     let file = OpenOptions::new()
         .create(true)
-        // Behind the end wherever that is: another process may cut the file.
+        // Append mode keeps writes at the end of the file even if another process truncates it.
         .append(true)
         .mode(other.permissions().mode() & 0o777)
         .open(path)?;
@@ -130,7 +135,7 @@ fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
     Ok(file)
 }
 
-/// A file that was full.
+/// A log file that has been rotated, with the time parsed from its name.
 #[derive(Debug)]
 struct RotatedFile {
     time: DateTime,
@@ -155,14 +160,15 @@ impl LogFileSet {
         }
     }
 
-    /// What stands before and after the time in the name of a kept file.
+    /// Returns the prefix and suffix around the timestamp in a rotated file's name.
     fn name_affixes(&self) -> (String, String) {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let dot = name.rfind('.').unwrap_or(name.len());
         (format!("{}-", &name[..dot]), name[dot..].to_owned())
     }
 
-    /// A name for the current file from now on; never that of another file.
+    /// Returns the path to rename the current file to. The timestamp is advanced by a millisecond
+    /// at a time until the name is unused.
     fn unused_rotated_path(&self, mut time: ZonedDateTime) -> io::Result<PathBuf> {
         let (prefix, suffix) = self.name_affixes();
         loop {
@@ -177,7 +183,7 @@ impl LogFileSet {
         }
     }
 
-    /// The kept files, newest first.
+    /// Lists the rotated files, newest first.
     fn rotated_files(&self) -> io::Result<Vec<RotatedFile>> {
         let (prefix, suffix) = self.name_affixes();
         let mut rotated = Vec::new();
@@ -208,8 +214,8 @@ impl LogFileSet {
         Ok(rotated)
     }
 
-    /// Removes what is too old or too many, and compresses the rest if that is asked for. Goes on after a failure and
-    /// gives the first one.
+    /// Deletes rotated files that exceed the age or count limit, and compresses the rest if
+    /// configured. Continues after a failure, and returns the first error.
     fn clean_up(&self, now: &ZonedDateTime) -> io::Result<()> {
         let Rotation {
             age_days_max,
@@ -230,7 +236,8 @@ impl LogFileSet {
         let mut result = Ok(());
         let mut times = BTreeSet::new();
         for rotated in self.rotated_files()? {
-            // One that is being compressed is there twice.
+            // Count distinct timestamps, because a partly compressed file exists both with and
+            // without `.gz`.
             times.insert(rotated.time);
             let is_over_limit = backups_max > 0 && times.len() > backups_max;
             let is_too_old = oldest.is_some_and(|oldest| rotated.time < oldest);
@@ -247,7 +254,8 @@ impl LogFileSet {
     }
 }
 
-/// Puts a compressed file in the place of one. What an attempt before has left of it is overwritten.
+/// Replaces the file at `path` with a gzip-compressed copy, overwriting any partial output from an
+/// earlier attempt.
 fn compress_file(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
     target.push(GZIP_SUFFIX);
@@ -313,13 +321,14 @@ mod tests {
             texts,
             ["12345\n123\n", "a\n", "longer than a file\n", "b\n"]
         );
-        // Cut by another process, as after a logrotate that copies: lines go on from there.
+        // After another process truncates the file, as logrotate's `copytruncate` does, writes
+        // continue at the new end.
         fs::write(&path, "").unwrap();
         file.write(b"c\n").unwrap();
         assert_eq!(text(&path), "c\n");
         drop(file);
         fs::write(&path, "b\n").unwrap();
-        // What a process before has written counts.
+        // Bytes written by a previous process count toward the size limit.
         let mut file = RotatingFile::open(&path, ROTATION).unwrap();
         file.write(b"12345678\n").unwrap();
         assert_eq!(files.rotated_files().unwrap().len(), 4);
@@ -339,13 +348,14 @@ mod tests {
         fs::rename(&moved, directory.path().join("gone")).unwrap();
         file.write(b"1\n").unwrap();
         assert_eq!(text(&path), "1\n");
-        // Without its name, as after a logrotate of the system.
+        // Rotation also works after an external tool such as logrotate has removed the file.
         fs::remove_file(&path).unwrap();
         file.write(b"12345678\n").unwrap();
         assert_eq!(text(&path), "12345678\n");
     }
 
-    /// A directory with a current file, three kept ones and two that only look so.
+    /// Creates a directory with a current file, three rotated files, and two unrelated files with
+    /// similar names.
     fn directory_with_rotated_files(rotation: Rotation) -> (tempfile::TempDir, LogFileSet) {
         let directory = tempfile::tempdir().unwrap();
         for name in [

@@ -23,7 +23,7 @@ pub(super) enum Sink {
 }
 
 impl Sink {
-    /// Errors are worded as etcd's.
+    /// Opens `output`. Error messages use etcd's wording.
     pub(super) fn open(output: &LogOutput, rotation: Option<Rotation>) -> Result<Self, String> {
         match output {
             LogOutput::Stderr => Self::duplicate(io::stderr())
@@ -42,14 +42,16 @@ impl Sink {
         }
     }
 
-    /// Bypasses the standard library's lock and buffer, which a blocked write would hold.
+    /// Duplicates the descriptor of stdout or stderr. Writing to the duplicate bypasses the
+    /// standard library's buffer and lock, which a blocked write would otherwise hold.
     fn duplicate(stream: impl AsFd) -> io::Result<Self> {
         let file = stream.as_fd().try_clone_to_owned()?.into();
         Ok(Self::File(WholeLines::new(file)))
     }
 
     fn open_path(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
-        // These cannot be reopened if they are sockets, as under systemd, or another user's pipes.
+        // Duplicate the standard streams instead of reopening them. Reopening fails for a socket,
+        // as under systemd, and for another user's pipe.
         match path.to_str() {
             Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1") => {
                 return Self::duplicate(io::stdout());
@@ -63,7 +65,7 @@ impl Sink {
         if kind.is_some_and(|kind| kind.is_fifo()) {
             return Ok(Self::Fifo(path.to_owned()));
         }
-        // Rotation would rename a device such as /dev/null.
+        // Rotate only regular files. Rotation would rename a device such as /dev/null.
         match rotation.filter(|_| kind.is_none_or(|kind| kind.is_file())) {
             Some(rotation) => RotatingFile::open(path, rotation).map(Self::RotatingFile),
             None => Self::append_to(path),
@@ -88,7 +90,7 @@ impl Sink {
     }
 }
 
-/// The path that an output names. Like etcd, this accepts `file:` URLs.
+/// Returns the file path for an output name. Like etcd, this accepts `file:` URLs.
 fn path_of(name: &Path) -> io::Result<PathBuf> {
     let url = name.to_str().and_then(|name| name.strip_prefix("file:"));
     let Some(url) = url.filter(|url| url.starts_with('/')) else {

@@ -6,7 +6,8 @@ use std::time::Duration;
 /// Poll interval for a full pipe that the parent process left in non-blocking mode.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Writes lines so that a truncated one, as on a full disk, does not corrupt the next.
+/// A writer that terminates a partially written line, as on a full disk, so that it does not
+/// corrupt the next line.
 pub(super) struct WholeLines<W> {
     pub(super) writer: W,
     is_mid_line: bool,
@@ -20,7 +21,7 @@ impl<W: Write> WholeLines<W> {
         }
     }
 
-    /// `line` includes its newline.
+    /// Writes `line`, which must include its trailing newline.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.is_mid_line {
             self.write_all(b"\n")?;
@@ -51,7 +52,8 @@ impl<W: Write> WholeLines<W> {
 mod tests {
     use super::*;
 
-    /// Each write accepts that many bytes, or fails.
+    /// A scripted writer. Each write takes the next script entry, and either accepts that many
+    /// bytes or fails.
     struct Scripted(Vec<Result<usize, ErrorKind>>, Vec<u8>);
 
     impl Write for Scripted {

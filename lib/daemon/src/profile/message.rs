@@ -1,40 +1,42 @@
-//! A profile as `pprof` reads it: a protobuf in which every text, function and place is there once and has a number.
+//! Encodes a profile as pprof's protobuf message, in which strings, functions and locations are
+//! interned and referenced by ID.
 //!
-//! Only the fields that are filled are named; their numbers are those of pprof's `profile.proto`.
+//! Only the fields in use are declared. Their numbers come from pprof's `profile.proto`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A stack, innermost frame first, that was seen so many times.
+/// A call stack and the number of times that it was sampled.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
-    /// Each with the functions that were inlined into it, innermost first.
+    /// The stack frames, innermost first. Each frame lists its inlined functions too, also
+    /// innermost first.
     pub(super) frames: Vec<Vec<Function>>,
-    /// The name of its thread.
+    /// The name of the sampled thread.
     pub(super) thread: String,
     pub(super) count: i64,
 }
 
-/// A line of a function.
+/// A function and a source line within it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Function {
     pub(super) name: String,
-    /// As the linker knows it.
+    /// The mangled symbol name.
     pub(super) system_name: String,
     pub(super) file: String,
     pub(super) line: i64,
 }
 
-/// When samples were taken.
+/// The start time, duration and sampling period of a profile.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProfileTiming {
     pub(super) since_epoch: Duration,
     pub(super) duration: Duration,
-    /// The processor time that one sample stands for.
+    /// The CPU time that one sample represents.
     pub(super) period: Duration,
 }
 
-/// The message of these samples: the number of samples and the time that they stand for, each with its thread.
+/// Builds the pprof message. Each stack gets a sample count, its CPU time and a thread label.
 pub(super) fn profile(samples: &[Sample], timing: &ProfileTiming) -> Profile {
     let mut strings = StringTable::default();
     let sample_type = vec![
@@ -44,7 +46,7 @@ pub(super) fn profile(samples: &[Sample], timing: &ProfileTiming) -> Profile {
     let mut profile = Profile {
         period_type: sample_type.last().cloned(),
         sample_type,
-        // Names are resolved already, says this one.
+        // This mapping tells pprof that the profile is already symbolized.
         mapping: vec![Mapping {
             id: 1,
             file: strings.intern("quorate"),
@@ -121,7 +123,7 @@ fn nanoseconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Every text once; the first one is empty.
+/// The profile's table of interned strings. pprof requires index 0 to be the empty string.
 struct StringTable {
     strings: Vec<String>,
     indexes: BTreeMap<String, i64>,

@@ -1,12 +1,12 @@
-//! Profiles of this process: which functions use how much of the processors, for a while, on request.
+//! An on-demand sampling CPU profiler that produces profiles in pprof format.
 //!
-//! Owns the one sampler of the process and the shape that `pprof` reads. Without a request nothing runs. A timer of the
-//! system interrupts whichever thread uses a processor, a hundred times a second of processor time; the stack is
-//! noted, and resolved to names when the time is over, on a thread of its own.
+//! Only one profile can run at a time, and the profiler is inactive between requests. During a
+//! profile, a kernel timer interrupts the running thread 100 times per second of CPU time and
+//! records its stack. A dedicated thread symbolizes the stacks at the end.
 //!
 //! ```text
-//! request ─► thread "profile" ─► sampler runs ─► names ─► protobuf, gzip ─► answer
-//!    └── goes away ──────────────► ends early
+//! request ─► thread "profile" ─► sample ─► symbolize ─► protobuf, gzip ─► response
+//!    └── canceled ──────────────► stop early
 //! ```
 
 mod message;
@@ -23,13 +23,15 @@ use tokio::sync::oneshot;
 
 use self::message::{Function, ProfileTiming, Sample};
 
-/// As Go's profiler.
+/// The sampling frequency, which matches Go's profiler.
 const SAMPLES_PER_SECOND: i32 = 100;
 
-/// Code in which a stack cannot be read for sure: what is no library with a table for it, and the reader itself.
+/// Libraries in which stack unwinding is unreliable, so samples are skipped: code without usable
+/// unwind tables, and the unwinder itself.
 const UNWIND_BLOCKLIST: [&str; 3] = ["vdso", "libgcc", "ld-linux"];
 
-/// Where stacks begin that are not the member's but those of taking a sample.
+/// Prefixes of function names that belong to the sampler's signal handler rather than to the
+/// profiled code.
 const SAMPLER_FRAME_PREFIXES: [&str; 4] = [
     "backtrace::",
     "pprof::",
@@ -37,13 +39,13 @@ const SAMPLER_FRAME_PREFIXES: [&str; 4] = [
     "perf_signal_handler",
 ];
 
-/// Why there is no profile.
+/// The reason why a CPU profile could not be collected.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
-    /// One at a time.
+    /// Another profile is already running.
     #[error("cpu profiling already in use")]
     InUse,
-    /// The system's words, or those of the sampler.
+    /// Profiling failed, with this message from the operating system or the sampler.
     #[error("{0}")]
     Failed(String),
 }
@@ -57,15 +59,15 @@ impl From<pprof::Error> for ProfileError {
     }
 }
 
-/// What the processors are used for from now on, for so long: what `go tool pprof` reads. Ends early when it is
-/// dropped.
+/// Profiles CPU usage for `duration`, and returns the gzipped protobuf that `go tool pprof` reads.
+/// Dropping the future stops the profiler early.
 pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let (result_tx, result_rx) = oneshot::channel();
     let (stop_tx, stop) = channel();
     std::thread::Builder::new()
         .name("profile".to_owned())
         .spawn(move || {
-            // The caller may have gone.
+            // The send fails if the request was canceled.
             let _ = result_tx.send(sample(duration, &stop));
         })
         .map_err(|error| ProfileError::Failed(error.to_string()))?;
@@ -126,7 +128,7 @@ fn stack(frames: &Frames, count: i64) -> Sample {
     }
 }
 
-/// The frames, innermost first, from the member's own on.
+/// Removes the sampler's own frames from the top of a stack. `frames` is ordered innermost first.
 fn strip_sampler_frames(mut frames: Vec<Vec<Function>>) -> Vec<Vec<Function>> {
     let is_sampler = |functions: &Vec<Function>| {
         let mut names = functions

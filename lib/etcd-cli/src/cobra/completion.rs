@@ -1,12 +1,12 @@
-//! Scripts that complete commands and flags in a shell, made from the tree of commands.
+//! Generates shell completion scripts from the command tree.
 
 use super::{CliSpec, Command};
 
-/// The shells that there are scripts for.
+/// The shells for which a completion script can be generated.
 pub const SHELLS: &[&str] = &["bash", "zsh", "fish", "powershell"];
 
 impl<R> CliSpec<R> {
-    /// The script for one of [`SHELLS`].
+    /// Returns the completion script for `shell`, which must be one of [`SHELLS`].
     pub fn completion(&'static self, shell: &str) -> String {
         let name = self.root.name;
         match shell {
@@ -20,7 +20,8 @@ impl<R> CliSpec<R> {
         }
     }
 
-    /// The words that may follow a command: its commands, or its flags.
+    /// Returns the completion candidates after `command`: its subcommands and flags, separated by
+    /// spaces.
     fn candidates(&self, command: &Command<R>) -> String {
         let commands = command
             .subcommands
@@ -32,7 +33,7 @@ impl<R> CliSpec<R> {
         all.join(" ")
     }
 
-    /// Each command with what leads to it.
+    /// Returns every command in the tree, each with its space-separated path from the root.
     fn all_commands(&'static self) -> Vec<(String, &'static Command<R>)> {
         let mut found = vec![(String::new(), &self.root)];
         let mut next = 0;

@@ -1,13 +1,14 @@
-//! Commands and flags by the rules and in the words of cobra and pflag, which etcd uses: flags anywhere, lists that add
-//! up, the usage behind each mistake.
+//! A command-line parser compatible with cobra and pflag, the Go libraries that etcd uses. Flags
+//! may appear anywhere, repeated list flags accumulate, and errors come with the usage text.
 //!
 //! ```text
-//!   Program ─┬─ parse ─► Help, Misused, or Run with Arguments
-//!            ├─ usage       what --help shows
-//!            └─ completion  scripts for shells
+//!   CliSpec ─┬─ parse ─► Help, Misused, or Run with Arguments
+//!            ├─ usage       the text for --help
+//!            └─ completion  shell completion scripts
 //! ```
 //!
-//! What there is stands in a tree of [`Command`]s; nothing here knows what a command does.
+//! A binary declares its interface as a tree of [`Command`]s. This module only parses; the caller
+//! runs the selected command.
 
 pub mod completion;
 pub mod error_messages;
@@ -21,29 +22,29 @@ pub use crate::compat::cobra::*;
 use crate::go::duration;
 use crate::go::number::{parse_bool, parse_int, parse_uint};
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing, or a truth value behind an equals sign.
+    /// A boolean, written as `--flag` or `--flag=false`.
     Bool,
-    /// Anything.
+    /// Any string.
     Text,
-    /// Texts between commas.
+    /// A comma-separated list of strings. Repeating the flag appends to the list.
     List,
-    /// A number.
+    /// A signed 64-bit integer.
     Int,
-    /// A number that is not negative.
+    /// An unsigned 64-bit integer.
     Uint,
-    /// The same in 32 bits.
+    /// An unsigned 32-bit integer.
     Uint32,
-    /// `1m30s`.
+    /// A duration in Go's syntax, such as `1m30s`.
     Duration,
 }
 
-/// A flag.
+/// The definition of a command-line flag.
 #[derive(Debug)]
 pub struct Flag {
-    /// Without dashes.
+    /// The long name, without the leading dashes.
     pub name: &'static str,
     short: Option<char>,
     kind: Kind,
@@ -53,7 +54,7 @@ pub struct Flag {
 }
 
 impl Flag {
-    /// A flag that may be left out; its default is as on the command line.
+    /// Defines an optional flag. `default` uses the same syntax as a value on the command line.
     pub const fn new(
         name: &'static str,
         kind: Kind,
@@ -70,51 +71,52 @@ impl Flag {
         }
     }
 
-    /// The same with a letter.
+    /// Adds a one-letter shorthand, such as `-w`.
     pub const fn short(mut self, letter: char) -> Self {
         self.short = Some(letter);
         self
     }
 
-    /// The same where the command cannot do without.
+    /// Marks the flag as required.
     pub const fn required(mut self) -> Self {
         self.is_required = true;
         self
     }
 }
 
-/// Which arguments a command takes besides flags, as far as cobra looks at that.
+/// The positional arguments that a command accepts, like cobra's `Args` validators.
 #[derive(Clone, Copy, Debug)]
 pub enum PositionalArgs {
-    /// Whatever comes.
+    /// Any number of arguments.
     Any,
-    /// One.
+    /// Exactly one argument.
     One,
-    /// One of these.
+    /// Exactly one argument, which must be one of these values.
     OneOf(&'static [&'static str]),
 }
 
-/// A command, or a group of commands.
+/// A runnable command or a group of subcommands. `R` is the type of the command's handler.
 #[derive(Debug)]
 pub struct Command<R: 'static> {
-    /// What calls it.
+    /// The word that selects this command on the command line.
     name: &'static str,
-    /// What its usage line says behind its name.
+    /// The text after the command's name in the usage line, such as ` [flags]`.
     usage_suffix: &'static str,
-    /// A line about it.
+    /// The one-line description shown in help output.
     about: &'static str,
-    /// Its arguments.
+    /// The positional arguments that the command accepts.
     positional: PositionalArgs,
-    /// Its own flags.
+    /// The command's own flags, excluding global flags.
     flags: &'static [Flag],
-    /// What is in the group.
+    /// The subcommands of a group. Empty for a runnable command.
     subcommands: &'static [Command<R>],
-    /// What carries it out; none for a group.
+    /// The command's handler, or `None` for a group.
     run: Option<R>,
 }
 
 impl<R: Copy> Command<R> {
-    /// A command without flags of its own that takes any arguments.
+    /// Defines a runnable command that has no flags of its own and accepts any positional
+    /// arguments.
     pub const fn new(
         name: &'static str,
         arguments: &'static str,
@@ -132,26 +134,26 @@ impl<R: Copy> Command<R> {
         }
     }
 
-    /// The same with these flags.
+    /// Sets the command's own flags.
     pub const fn with_flags(mut self, flags: &'static [Flag]) -> Self {
         self.flags = flags;
         self
     }
 
-    /// The same for these arguments alone.
+    /// Restricts the positional arguments that the command accepts.
     pub const fn with_positional(mut self, positional: PositionalArgs) -> Self {
         self.positional = positional;
         self
     }
 
-    /// Whether a group has a command of that name.
+    /// Returns whether this group has a direct subcommand called `name`.
     pub fn has_subcommand(&self, name: &str) -> bool {
         self.subcommands
             .iter()
             .any(|subcommand| subcommand.name == name)
     }
 
-    /// A group of commands.
+    /// Defines a group of subcommands.
     pub const fn group(name: &'static str, about: &'static str, commands: &'static [Self]) -> Self {
         Self {
             name,
@@ -165,77 +167,77 @@ impl<R: Copy> Command<R> {
     }
 }
 
-/// All that a command line can say.
+/// The complete command-line interface of a binary: its command tree and global flags.
 #[derive(Debug)]
 pub struct CliSpec<R: 'static> {
-    /// The program itself.
+    /// The root command, which is named after the binary.
     pub root: Command<R>,
-    /// Flags of every command.
+    /// The flags that every command accepts.
     pub global: &'static [Flag],
-    /// Whether a command is called by any beginning of its name that no other has.
+    /// Whether a command can be abbreviated to any unambiguous prefix of its name.
     pub takes_beginnings: bool,
 }
 
-/// What a command line comes to.
+/// The result of parsing a command line.
 #[derive(Debug)]
 pub enum Parsed<R> {
-    /// The usage is to be shown, and all is well.
+    /// The caller should print help and exit successfully.
     Help {
-        /// The line about the command.
+        /// The command's one-line description.
         about: &'static str,
-        /// How it is used.
+        /// The command's usage text.
         usage: String,
     },
-    /// It is wrong.
+    /// The command line is invalid.
     Misused {
-        /// Why.
+        /// The error message.
         message: String,
-        /// What stands behind the reason.
+        /// The usage text, or a pointer to `--help`, to print after the error message.
         usage: String,
     },
-    /// This is to be done.
+    /// The caller should run this handler with these arguments.
     Run(R, Arguments),
 }
 
-/// What was said on the command line, defaults included.
+/// The parsed flag values, including defaults, and the positional arguments.
 #[derive(Debug, Default)]
 pub struct Arguments {
     values: BTreeMap<&'static str, String>,
     given: Vec<&'static str>,
-    /// What is no flag.
+    /// The positional arguments, in order.
     pub positional: Vec<String>,
 }
 
-const VALIDATED: &str = "the text was checked";
+const VALIDATED: &str = "the parser has validated the flag's value";
 
 impl Arguments {
-    /// The value as it was written.
+    /// Returns the unparsed value of `flag`.
     pub fn text(&self, flag: &str) -> &str {
         &self.values[flag]
     }
 
-    /// A flag of [`Kind::Bool`].
+    /// Returns the value of a [`Kind::Bool`] flag.
     pub fn is_set(&self, flag: &str) -> bool {
         parse_bool(self.text(flag)).expect(VALIDATED)
     }
 
-    /// A flag of [`Kind::List`], without what is empty.
+    /// Returns the items of a [`Kind::List`] flag, omitting empty items.
     pub fn list(&self, flag: &str) -> Vec<String> {
         let items = self.text(flag).split(',').filter(|item| !item.is_empty());
         items.map(str::to_owned).collect()
     }
 
-    /// A flag of [`Kind::Int`].
+    /// Returns the value of a [`Kind::Int`] flag.
     pub fn int(&self, flag: &str) -> i64 {
         parse_int(self.text(flag), 0).expect(VALIDATED)
     }
 
-    /// A flag of [`Kind::Uint`] or [`Kind::Uint32`].
+    /// Returns the value of a [`Kind::Uint`] or [`Kind::Uint32`] flag.
     pub fn uint(&self, flag: &str) -> u64 {
         parse_uint(self.text(flag), 0).expect(VALIDATED)
     }
 
-    /// A flag of [`Kind::Duration`]; no time at all if it was negative.
+    /// Returns the value of a [`Kind::Duration`] flag. A negative duration becomes zero.
     pub fn duration(&self, flag: &str) -> Duration {
         duration::parse_saturating(self.text(flag)).expect(VALIDATED)
     }

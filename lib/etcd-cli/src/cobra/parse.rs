@@ -1,14 +1,15 @@
-//! From words to a command and its arguments.
+//! Parses command-line arguments into a command, its flags and its positional arguments.
 
 use super::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs, error_messages};
 use crate::go::number::{parse_bool, parse_int, parse_uint, parse_uint32};
 use crate::go::{GoParseError, duration};
 
-/// The switch that every command has.
+/// The `--help` flag, which every command accepts.
 static HELP: Flag = Flag::new("help", Kind::Bool, "false", "").short('h');
 
 impl<R: Copy> CliSpec<R> {
-    /// Finds the command, and reads its flags and arguments.
+    /// Selects the command and parses its flags and arguments. `words` must not include the
+    /// binary's name.
     pub fn parse(&'static self, words: &[String]) -> Parsed<R> {
         let mut path = vec![&self.root];
         let mut words = words.to_vec();
@@ -48,8 +49,9 @@ impl<R: Copy> CliSpec<R> {
         command.flags.iter().chain(self.global)
     }
 
-    /// Where the first word is that may name a command. The flags behind it are not known yet: a word behind a flag
-    /// that is no switch so far is taken for that flag's value.
+    /// Returns the index of the first argument that could name a subcommand. The subcommand's flags
+    /// are not known yet, so any flag that is not a known boolean is assumed to consume the next
+    /// argument.
     fn find_command_word(&self, command: &Command<R>, words: &[String]) -> Option<usize> {
         let is_bool_flag = |wanted: &dyn Fn(&Flag) -> bool| {
             let mut bool_flags = self.flags(command).filter(|flag| flag.kind == Kind::Bool);
@@ -65,7 +67,8 @@ impl<R: Copy> CliSpec<R> {
                 Some(flag) if flag.contains('=') => false,
                 Some(flag) => match flag.strip_prefix('-') {
                     Some(name) => !is_bool_flag(&|flag| flag.name == name),
-                    // More than one letter behind one dash are switches, or have their value with them.
+                    // Several letters after one dash are boolean flags or include their value, so
+                    // they never consume the next argument.
                     None => {
                         let mut letters = flag.chars();
                         let letter = letters.next();
@@ -79,7 +82,8 @@ impl<R: Copy> CliSpec<R> {
         }
     }
 
-    /// The command of that name, or the only one that begins so.
+    /// Returns the subcommand called `word` or, if prefix matching is enabled, the only subcommand
+    /// that starts with `word`.
     fn find_subcommand(&self, group: &Command<R>, word: &str) -> Option<&'static Command<R>> {
         let exact = group
             .subcommands
@@ -94,7 +98,8 @@ impl<R: Copy> CliSpec<R> {
         })
     }
 
-    /// Reads flags and arguments; whether help was asked for comes with them.
+    /// Parses the flags and positional arguments of `command`. Also returns whether help was
+    /// requested.
     fn parse_flags(
         &self,
         command: &Command<R>,
@@ -140,7 +145,8 @@ impl<R: Copy> CliSpec<R> {
         Ok((arguments, false))
     }
 
-    /// `-w json`, `-wjson`, `-w=json`, and switches before it; whether help was among them.
+    /// Parses a group of shorthand flags: `-w json`, `-wjson` or `-w=json`, optionally preceded by
+    /// boolean letters. Returns whether help was requested.
     fn parse_shorthands<'a>(
         &self,
         command: &Command<R>,
@@ -177,7 +183,7 @@ impl<R: Copy> CliSpec<R> {
 }
 
 impl Arguments {
-    /// Takes a value; whether it is help that was asked for by it.
+    /// Validates and stores a flag's value. Returns whether the flag is a request for help.
     fn set(&mut self, flag: &'static Flag, value: &str) -> Result<bool, String> {
         check_value(flag.kind, value)
             .map_err(|reason| error_messages::bad_value(value, flag.name, flag.short, reason))?;
@@ -207,7 +213,7 @@ fn check_value(kind: Kind, value: &str) -> Result<(), GoParseError> {
     }
 }
 
-/// What cobra checks before a command runs: the arguments, then the required flags.
+/// Validates the positional arguments and then the required flags, in the same order as cobra.
 fn validate<R>(path: &[&Command<R>], arguments: &Arguments) -> Result<(), String> {
     let command = path[path.len() - 1];
     let given = &arguments.positional;

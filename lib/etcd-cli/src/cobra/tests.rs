@@ -1,3 +1,5 @@
+//! Tests that parsing, error messages, usage texts and completion match cobra's behavior.
+
 use std::time::Duration;
 
 use super::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs};
@@ -111,7 +113,7 @@ fn commands_are_found_after_flags_and_by_prefix() {
     ] {
         assert_eq!(arguments(line).0, run, "{line}");
     }
-    // Whatever follows a flag that is not known yet is its value.
+    // A group prints its usage if no subcommand is selected.
     for line in ["thing stop start", "thing -- start", "thing"] {
         assert!(
             usage(line).starts_with("Usage:\n  tool thing [command]\n"),

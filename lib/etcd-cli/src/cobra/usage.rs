@@ -1,17 +1,17 @@
-//! cobra's usage texts.
+//! Renders usage texts in cobra's layout.
 
 use std::fmt::Write as _;
 
 use super::{CliSpec, Command, Flag, Kind};
 
-/// How wide the names of commands are at least.
+/// The minimum width of the name column in the list of commands.
 const NAME_WIDTH_MIN: usize = 11;
 
-/// A flag and what is said of it.
+/// One row of a flag list: the flag with its type, and its description.
 type FlagRow = (String, String);
 
 impl<R> CliSpec<R> {
-    /// How a command is used; the path to it begins with the root.
+    /// Returns the usage text for the last command in `path`, which starts at the root command.
     pub(super) fn usage(&self, path: &[&Command<R>]) -> String {
         let command = path[path.len() - 1];
         let is_root = path.len() == 1;
@@ -32,7 +32,8 @@ impl<R> CliSpec<R> {
             let width = entries.iter().map(|(name, _)| name.len()).max();
             let width = width.unwrap_or(0).max(NAME_WIDTH_MIN);
             for (name, about) in entries {
-                writeln!(text, "  {name:<width$} {about}").expect("a string takes all");
+                writeln!(text, "  {name:<width$} {about}")
+                    .expect("writing to a String cannot fail");
             }
         }
         let help = format!("help for {}", command.name);
@@ -50,13 +51,14 @@ impl<R> CliSpec<R> {
         }
         if !command.subcommands.is_empty() {
             let hint = "for more information about a command.";
-            write!(text, "\nUse \"{name} [command] --help\" {hint}\n").expect("a string takes all");
+            write!(text, "\nUse \"{name} [command] --help\" {hint}\n")
+                .expect("writing to a String cannot fail");
         }
         text
     }
 }
 
-/// What calls the last command of a path.
+/// Joins the names of the commands in `path` with spaces, such as `quorate gateway start`.
 pub(super) fn command_path<R>(path: &[&Command<R>]) -> String {
     let parts: Vec<_> = path.iter().map(|command| command.name).collect();
     parts.join(" ")
@@ -85,13 +87,14 @@ fn flag_row(flag: &Flag) -> FlagRow {
     (format!("{left}{kind}"), format!("{}{default}", flag.usage))
 }
 
-/// Flags by their names, whatever their letters.
+/// Renders a titled list of flags, sorted by long name. The first six columns, which hold the
+/// shorthand, are ignored for sorting.
 fn flag_section(title: &str, mut lines: Vec<FlagRow>) -> String {
     lines.sort_by(|(left, _), (right, _)| left[6..].cmp(&right[6..]));
     let width = lines.iter().map(|(left, _)| left.len()).max().unwrap_or(0);
     let mut text = format!("\n{title}:\n");
     for (left, right) in lines {
-        writeln!(text, "{left:<width$}   {right}").expect("a string takes all");
+        writeln!(text, "{left:<width$}   {right}").expect("writing to a String cannot fail");
     }
     text
 }

@@ -1,4 +1,4 @@
-//! Go's `time.Duration` as text: `1h2m3.5s`, `12.5ms`.
+//! Parses and formats durations in the syntax of Go's `time.Duration`: `1h2m3.5s`, `12.5ms`.
 
 use std::time::Duration;
 
@@ -16,18 +16,19 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// `time.ParseDuration`, in nanoseconds.
+/// Parses a duration like Go's `time.ParseDuration`, and returns it in nanoseconds.
 ///
 /// # Errors
-/// When the text is no duration, or one of more than 292 years.
+/// Fails if the text is not a duration, or if it exceeds Go's limit of about 292 years.
 pub fn parse(text: &str) -> Result<i64, GoParseError> {
     i64::try_from(parse_nanos(text)?).map_err(|_| parse_error("invalid duration", text))
 }
 
-/// The same for how long something may take: less than nothing is nothing, and too much for Go is as good as for ever.
+/// Parses a timeout or interval like [`parse`], but clamps the result: a negative duration becomes
+/// zero, and a very large one saturates instead of failing.
 ///
 /// # Errors
-/// When the text is no duration.
+/// Fails if the text is not a duration.
 pub fn parse_saturating(text: &str) -> Result<Duration, GoParseError> {
     let nanoseconds = parse_nanos(text)?.max(0);
     Ok(Duration::from_nanos(
@@ -35,7 +36,7 @@ pub fn parse_saturating(text: &str) -> Result<Duration, GoParseError> {
     ))
 }
 
-/// Nanoseconds without a limit.
+/// Parses a duration into nanoseconds, without Go's 64-bit range check.
 fn parse_nanos(text: &str) -> Result<i128, GoParseError> {
     let invalid = || parse_error("invalid duration", text);
     let (is_negative, mut rest) = match text.as_bytes().first() {
@@ -81,26 +82,28 @@ fn parse_error(problem: &str, text: &str) -> GoParseError {
     }
 }
 
-/// How many digits the text begins with.
+/// Returns the number of ASCII digits at the start of `text`.
 fn leading_digits(text: &str) -> usize {
     text.find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len())
 }
 
-/// `whole.fraction` times the unit, cut to whole nanoseconds.
+/// Returns `whole.fraction` multiplied by `unit`, truncated to whole nanoseconds.
 fn scaled(whole: &str, fraction: &str, unit: i128) -> i128 {
-    // Digits are too many or a number; eighteen of a fraction are more than a nanosecond of an hour needs.
+    // Parsing digits can fail only by overflow, so saturate. Eighteen fractional digits are enough
+    // for nanosecond precision in the largest unit, hours.
     let number = |digits: &str| match digits {
         "" => 0,
         digits => digits.parse().unwrap_or(i128::MAX),
     };
     let fraction = &fraction[..fraction.len().min(18)];
-    let decimals = u32::try_from(fraction.len()).expect("at most 18");
+    let decimals = u32::try_from(fraction.len()).expect("the fraction has at most 18 digits");
     let part = number(fraction) * unit / 10_i128.pow(decimals);
     number(whole).saturating_mul(unit).saturating_add(part)
 }
 
-/// The `time` package has its own quotes, for which anything beyond ASCII is bytes.
+/// Quotes `text` like Go's `time` package, which, unlike `strconv.Quote`, escapes every non-ASCII
+/// byte as `\xNN`.
 fn quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for byte in text.bytes() {
@@ -114,7 +117,7 @@ fn quote(text: &str) -> String {
     quoted
 }
 
-/// `Duration.String` of nanoseconds: `1h15m0s`, `1.5s`, `300ms`, `0s`.
+/// Formats nanoseconds like Go's `Duration.String`: `1h15m0s`, `1.5s`, `300ms`, `0s`.
 pub fn format_nanos(nanoseconds: i64) -> String {
     let sign = if nanoseconds < 0 { "-" } else { "" };
     let magnitude = nanoseconds.unsigned_abs();
@@ -135,12 +138,12 @@ pub fn format_nanos(nanoseconds: i64) -> String {
     }
 }
 
-/// `Duration.String`.
+/// Formats a duration like Go's `Duration.String`, saturating at Go's maximum.
 pub fn format(duration: Duration) -> String {
     format_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// `value / unit` without trailing zeros; `unit` is a power of ten.
+/// Formats `value / unit` as a decimal without trailing zeros. `unit` must be a power of ten.
 fn decimal(value: u64, unit: u64) -> String {
     let (whole, fraction) = (value / unit, value % unit);
     if fraction == 0 {

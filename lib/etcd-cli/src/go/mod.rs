@@ -1,5 +1,5 @@
-//! How Go reads and writes numbers, booleans, durations and quoted strings: what scripts give to etcd's flags, and what
-//! its programs print, is made of them.
+//! Parses and formats numbers, booleans, durations and quoted strings as Go does, so that etcd's
+//! flag values and output formats keep working.
 
 pub mod duration;
 pub mod number;
@@ -8,7 +8,7 @@ pub mod quote;
 pub use crate::compat::go::*;
 use std::fmt;
 
-/// Why a text is no value, in the words of the Go library that reads it.
+/// A parse error. Its message matches that of the corresponding Go library function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GoParseError {
     message: String,
@@ -16,7 +16,8 @@ pub struct GoParseError {
 }
 
 impl GoParseError {
-    /// The reason as Go's `flag` package gives it, which etcd's server uses.
+    /// Returns the short reason that Go's `flag` package reports, which etcd's server uses for its
+    /// flags.
     pub fn short_reason(&self) -> &'static str {
         if self.is_out_of_range {
             "value out of range"

@@ -1,19 +1,20 @@
-//! Go's `strconv` for integers and booleans.
+//! Parses integers and booleans like Go's `strconv` package.
 
 use super::GoParseError;
 use super::quote::quote;
 
-/// Why digits are no number.
+/// The kind of parse failure, corresponding to Go's `ErrSyntax` and `ErrRange`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     Syntax,
     Range,
 }
 
-/// `strconv.ParseInt(text, base, 64)`; base 0 reads the prefixes `0x`, `0o`, `0b` and `0`, and `_` between digits.
+/// Parses like Go's `strconv.ParseInt(text, base, 64)`. Base 0 accepts the prefixes `0x`, `0o`,
+/// `0b` and `0`, and underscores between digits.
 ///
 /// # Errors
-/// When the text is no number, or one that has no room in 64 bits.
+/// Fails if the text is not a number or overflows `i64`.
 pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, GoParseError> {
     let text = text.as_ref();
     let to_error = |reason| parse_error("ParseInt", text, reason);
@@ -27,28 +28,28 @@ pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, GoParseError>
     i64::try_from(value).map_err(|_| to_error(Reason::Range))
 }
 
-/// `strconv.ParseUint(text, base, 64)`.
+/// Parses like Go's `strconv.ParseUint(text, base, 64)`.
 ///
 /// # Errors
-/// When the text is no number, has a sign, or has no room in 64 bits.
+/// Fails if the text is not a number, has a sign, or overflows `u64`.
 pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, GoParseError> {
     let text = text.as_ref();
     magnitude(text, base).map_err(|reason| parse_error("ParseUint", text, reason))
 }
 
-/// `strconv.ParseUint(text, 0, 32)`.
+/// Parses like Go's `strconv.ParseUint(text, 0, 32)`.
 ///
 /// # Errors
-/// When the text is no number, has a sign, or has no room in 32 bits.
+/// Fails if the text is not a number, has a sign, or overflows `u32`.
 pub fn parse_uint32(text: &str) -> Result<u32, GoParseError> {
     let number = parse_uint(text, 0)?;
     u32::try_from(number).map_err(|_| parse_error("ParseUint", text.as_bytes(), Reason::Range))
 }
 
-/// `strconv.ParseBool`.
+/// Parses like Go's `strconv.ParseBool`.
 ///
 /// # Errors
-/// When the text is none of Go's twelve.
+/// Fails if the text is not one of the twelve spellings that Go accepts.
 pub fn parse_bool(text: &str) -> Result<bool, GoParseError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -136,7 +137,7 @@ mod tests {
         }
         assert!(parse_int("1_0", 10).is_err(), "underscores need base 0");
         assert!(parse_uint("-1", 0).is_err() && parse_uint("+1", 0).is_err());
-        let large = parse_uint("18446744073709551616", 0).expect_err("it is too large");
+        let large = parse_uint("18446744073709551616", 0).unwrap_err();
         assert_eq!(
             (large.to_string().as_str(), large.short_reason()),
             (

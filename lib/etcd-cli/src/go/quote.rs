@@ -1,6 +1,8 @@
-//! Go's quoted strings, over bytes: `%q` as written, `"..."` and `` `...` `` as read.
+//! Go string literals for byte strings: quotes like `%q`, and parses both double-quoted and raw
+//! literals.
 
-/// `strconv.Quote`: bytes that are not UTF-8 become `\xNN`, characters that cannot be seen become escapes.
+/// Quotes `text` like Go's `strconv.Quote`. Invalid UTF-8 bytes become `\xNN`, and non-printable
+/// characters are escaped.
 pub fn quote(text: &[u8]) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -36,14 +38,16 @@ fn quote_character(character: char, quoted: &mut String) {
     }
 }
 
-/// Go's `IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space. Rust's own escaping knows the same
-/// tables, but keeps combining marks apart and has its own idea of quotes, which are settled before.
+/// Mirrors Go's `strconv.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII
+/// space. Rust's `escape_debug` uses the same Unicode tables, but also escapes combining marks and
+/// the single quote, so those are special cases.
 fn is_printable(character: char) -> bool {
     let is_mark = matches!(character, '\u{300}'..='\u{36f}');
     is_mark || matches!(character, '\'') || character.escape_debug().count() == 1
 }
 
-/// Reads a quoted string at the start of the text; gives its bytes and what follows it.
+/// Parses the Go string literal at the start of `text`. Returns the unquoted bytes and the
+/// remaining input, or `None` if the literal is malformed.
 pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     if let [b'`', rest @ ..] = text {
         let end = rest.iter().position(|&byte| byte == b'`')?;
@@ -64,7 +68,7 @@ pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// Reads what follows a backslash.
+/// Decodes the escape sequence after a backslash into `bytes`, and returns the remaining input.
 fn unescape<'a>(escape: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&kind, rest) = escape.split_first()?;
     let simple = match kind {

@@ -1,8 +1,9 @@
-//! Answers to serializable ranges, kept until something is written to the range through this proxy.
+//! An LRU cache of range responses for serializable reads, invalidated by writes through this
+//! proxy.
 //!
-//! Owns what is kept and when it is thrown away. What others write past this proxy is not seen: serializable reads may
-//! be stale, and here they may be so for a few seconds (in etcd's proxy for as long as an answer is asked for). An answer
-//! is kept for its caller alone, since the next one may not be allowed to read it.
+//! Writes that bypass this proxy are not seen, so a cached response can be stale for up to
+//! [`ENTRY_TTL`]. In etcd's proxy, it stays stale for as long as clients keep requesting it.
+//! Responses are cached per caller, because another caller may lack permission to read them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,28 +15,31 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::upstream::Caller;
 
-/// As many answers as etcd's proxy keeps.
+/// The maximum number of cached responses, which is the same as in etcd's proxy.
 const ENTRIES_MAX: usize = 2048;
-/// A larger answer, its question included, is not worth its memory.
+/// The size limit for a cached response plus its request. Larger entries are not worth their
+/// memory.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
-/// For so long an answer is given: what has changed meanwhile past this proxy, data or permissions, shows after that.
+/// The lifetime of a cache entry. Changes to data or permissions that bypass this proxy become
+/// visible after this time.
 const ENTRY_TTL: Duration = Duration::from_secs(5);
 
 type CacheKey = (Caller, Vec<u8>);
 
-/// The answers.
+/// A thread-safe LRU cache of range responses.
 #[derive(Debug, Default)]
 pub(super) struct Cache(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
     by_key: HashMap<CacheKey, Entry>,
-    /// Which question was used when; the first one goes when there is no more room.
+    /// The cache keys, ordered by last use. The first key is evicted when the cache is full.
     lru: BTreeMap<u64, CacheKey>,
     use_counter: u64,
-    /// Counts what was thrown away, so that an answer from before that is not kept.
+    /// Incremented by every invalidation, so that a response requested before the invalidation is
+    /// not cached after it.
     generation: u64,
-    /// What was compacted through this proxy.
+    /// The highest revision compacted through this proxy.
     compacted: i64,
 }
 
@@ -44,18 +48,21 @@ struct Entry {
     response: pb::RangeResponse,
     key: Bytes,
     range_end: Bytes,
-    /// 0 for the newest, which writes change.
+    /// The requested revision, or 0 for the latest. Writes invalidate only entries for the latest
+    /// revision.
     revision: i64,
     last_used: u64,
     inserted_at: Instant,
 }
 
-/// When a question was asked.
+/// The cache's invalidation count at the time of a lookup, used to detect a write that races with
+/// the read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Generation(u64);
 
 impl Cache {
-    /// The answer, if there is one, and when it was asked for.
+    /// Returns the cached response, if any, and the current generation to pass to
+    /// [`Cache::insert`].
     pub(super) fn look_up(
         &self,
         caller: &Caller,
@@ -67,7 +74,8 @@ impl Cache {
         (entries.get_and_touch(&lookup_key), generation)
     }
 
-    /// Keeps an answer, unless something was written since it was asked for.
+    /// Caches a response, unless it is too large or the cache has been invalidated since the lookup
+    /// that returned `generation`.
     pub(super) fn insert(
         &self,
         caller: &Caller,
@@ -83,7 +91,8 @@ impl Cache {
             response.header.as_ref().map_or(0, |header| header.revision)
         };
         let existing = entries.by_key.get(&lookup_key);
-        // A member that lags may answer after one that does not.
+        // A response from a lagging member must not replace a cached response with a newer
+        // revision.
         let is_older = existing
             .is_some_and(|existing| revision_of(&existing.response) > revision_of(response));
         if entries.generation != generation.0 || is_compacted || is_older || bytes > ENTRY_BYTES_MAX
@@ -111,21 +120,21 @@ impl Cache {
         }
     }
 
-    /// Throws away what a write to the range may have changed.
+    /// Evicts the responses that a write to this key range may have changed.
     pub(super) fn invalidate(&self, key: &[u8], range_end: &[u8]) {
         self.evict_where(|entry| {
             entry.revision == 0 && overlap((key, range_end), (&entry.key, &entry.range_end))
         });
     }
 
-    /// Throws away what has been compacted.
+    /// Evicts the responses for revisions below `revision`, which have been compacted.
     pub(super) fn compact(&self, revision: i64) {
         self.evict_where(|entry| entry.revision > 0 && entry.revision < revision);
         let mut entries = self.lock();
         entries.compacted = entries.compacted.max(revision);
     }
 
-    /// How many answers there are.
+    /// Returns the number of cached responses.
     pub(super) fn len(&self) -> usize {
         self.lock().lru.len()
     }
@@ -165,7 +174,8 @@ impl Entries {
     }
 }
 
-/// Linearizable reads answer serializable ones, too.
+/// Builds the cache key. It ignores the `serializable` flag, so the response to a linearizable read
+/// can serve later serializable reads.
 fn cache_key(caller: &Caller, request: &pb::RangeRequest) -> CacheKey {
     let normalized = pb::RangeRequest {
         serializable: true,
@@ -174,7 +184,7 @@ fn cache_key(caller: &Caller, request: &pb::RangeRequest) -> CacheKey {
     (caller.clone(), normalized.encode_to_vec())
 }
 
-/// Whether two ranges have a key in common.
+/// Returns whether two `(key, range_end)` ranges have a key in common.
 fn overlap(one: (&[u8], &[u8]), other: (&[u8], &[u8])) -> bool {
     let ends_after = |(first, end): (&[u8], &[u8]), key: &[u8]| match end {
         b"" => key <= first,
@@ -272,10 +282,7 @@ mod tests {
         populate(&cache, &request, 1);
         let mut entries = cache.lock();
         for entry in entries.by_key.values_mut() {
-            entry.inserted_at = entry
-                .inserted_at
-                .checked_sub(ENTRY_TTL * 2)
-                .expect("a time after the start of the clock");
+            entry.inserted_at = entry.inserted_at.checked_sub(ENTRY_TTL * 2).unwrap();
         }
         drop(entries);
         assert_eq!(cached_count(&cache, &request), None);

@@ -1,7 +1,9 @@
-//! The members that clients of the proxy are to see: the proxies, so that clients do not pass them by.
+//! Handles `MemberList` by returning proxies instead of members, so that clients that sync their
+//! endpoints do not bypass the proxy.
 //!
-//! With `--resolver-prefix` a proxy writes itself below that prefix with a lease, as etcd's do, and lists all that are
-//! there. Changes of the members are handed on.
+//! With `--resolver-prefix`, each proxy registers itself under that key prefix with a lease, as
+//! etcd's proxy does, and lists all registered proxies. Membership changes are forwarded to the
+//! cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,34 +15,36 @@ use tokio::sync::mpsc;
 use tonic::{Response, Status};
 use tracing::{info, warn};
 
-/// Between two attempts to write this proxy's name.
+/// The delay between attempts to register this proxy.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Leases are renewed this often in their lifetime.
+/// The number of times that the registration lease is renewed per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// What is told of the members.
+/// Registers this proxy in the cluster, and lists the proxies for `MemberList` responses.
 #[derive(Clone, Debug)]
 pub(super) struct ProxyRegistry {
-    /// `--advertise-client-url`; members are the members if it is empty.
+    /// The value of `--advertise-client-url`. If it is empty, `MemberList` is forwarded to the
+    /// cluster.
     pub(super) own_address: String,
-    /// Where proxies write themselves; empty if they do not.
+    /// The key prefix under which proxies register. Empty if registration is disabled.
     pub(super) prefix: String,
     pub(super) name: String,
     pub(super) client: Arc<Client>,
 }
 
-/// What a proxy writes of itself, in the words of etcd's resolver.
+/// A proxy's registration record, in the JSON format of etcd's endpoint resolver.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Registration {
     op: u8,
     addr: String,
-    /// JSON in a text.
+    /// A JSON object with the proxy's name, usually encoded as a string.
     metadata: serde_json::Value,
 }
 
 impl ProxyRegistry {
-    /// The list for clients; none if the members are to be asked.
+    /// Returns the `MemberList` response, or `None` if the request should be forwarded to the
+    /// cluster.
     pub(super) async fn list(&self) -> Option<Result<Response<pb::MemberListResponse>, Status>> {
         if self.own_address.is_empty() {
             return None;
@@ -64,9 +68,10 @@ impl ProxyRegistry {
         Some(Ok(Response::new(response)))
     }
 
-    /// The proxies that have written themselves.
+    /// Returns the proxies that are registered under the prefix.
     async fn registered(&self) -> Result<Vec<pb::Member>, ClientError> {
-        // A key below the prefix is the prefix, a slash and the address; so is the end of them all with the next byte.
+        // Keys have the form `<prefix>/<address>`. The range ends at `<prefix>0`, because `0` is
+        // the byte after `/`.
         let range = pb::RangeRequest {
             key: format!("{}/", self.prefix).into(),
             range_end: format!("{}0", self.prefix).into(),
@@ -86,7 +91,8 @@ impl ProxyRegistry {
         Ok(read.collect())
     }
 
-    /// Writes this proxy below the prefix and keeps it there for as long as the process lives.
+    /// Keeps this proxy registered for the life of the process, registering again whenever the
+    /// lease is lost.
     pub(super) async fn register(self, ttl: i64) {
         loop {
             match self.register_once(ttl).await {
@@ -97,7 +103,8 @@ impl ProxyRegistry {
         }
     }
 
-    /// Until the lease cannot be kept any more.
+    /// Registers this proxy with a new lease, and renews the lease until it expires or the stream
+    /// fails.
     async fn register_once(&self, ttl: i64) -> Result<(), ClientError> {
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = self.client.lease_grant(grant).await?;
@@ -107,7 +114,8 @@ impl ProxyRegistry {
             addr: self.own_address.clone(),
             metadata: metadata.into(),
         };
-        let value = serde_json::to_vec(&registration).expect("texts are JSON");
+        let value =
+            serde_json::to_vec(&registration).expect("serializing a registration cannot fail");
         let put = pb::PutRequest {
             key: format!("{}/{}", self.prefix, self.own_address).into(),
             value: value.into(),
@@ -123,7 +131,8 @@ impl ProxyRegistry {
         let (requests, request_rx) = mpsc::channel(1);
         let interval = Duration::from_secs(lease.ttl.unsigned_abs()) / RENEWALS_PER_TTL;
         let renew = pb::LeaseKeepAliveRequest { id: lease.id };
-        // A member begins its answer with the first renewal.
+        // Queue a renewal before opening the stream, because a member starts its response only
+        // after the first request.
         let _ = requests.send(renew).await;
         let mut responses = self.client.lease_keep_alive(request_rx).await?;
         loop {

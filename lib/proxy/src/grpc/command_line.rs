@@ -1,4 +1,4 @@
-//! The flags of `quorate grpc-proxy start`, and which of them do not go together.
+//! Defines and validates the flags of `quorate grpc-proxy start`.
 
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
@@ -227,7 +227,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     ),
 ];
 
-/// Refuses what etcd refuses, and what is not there.
+/// Rejects unsupported flags, and the flag combinations that etcd rejects.
 pub(super) fn check(values: &Arguments) -> Result<(), String> {
     if !values.text("experimental-leasing-prefix").is_empty() {
         return Err("--experimental-leasing-prefix is not supported yet".to_owned());

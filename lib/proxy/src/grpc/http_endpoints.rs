@@ -1,4 +1,5 @@
-//! What the proxy answers to plain HTTP: its health and numbers, and the metrics of a member behind it.
+//! The proxy's plain HTTP endpoints: health checks, its own metrics, and the metrics of an upstream
+//! member.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,29 +22,31 @@ use super::hub::{Hub, SubscribeError, Topic};
 use super::metrics::Metrics;
 use super::upstream::{Caller, Upstream};
 
-/// How long a read may take for the proxy to be healthy.
+/// The timeout for the health check's read.
 const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a watch may take to begin.
+/// The timeout for creating the health check's watch.
 const HEALTH_WATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a member may take for its metrics.
+/// The timeout for fetching a member's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Concurrent fetches of member metrics. Each takes a file descriptor from the reserve.
+/// The maximum number of concurrent fetches of member metrics. Each fetch uses one of the reserved
+/// file descriptors.
 pub(super) const FETCHES_MAX: usize = 8;
-/// What is read to see whether anything can be.
+/// The arbitrary key that health checks read and watch.
 const HEALTH_CHECK_KEY: &[u8] = b"a";
 
-/// All pages.
+/// The state needed to serve the proxy's HTTP endpoints.
 #[derive(Debug)]
 pub(super) struct HttpEndpoints {
     pub(super) upstream: Upstream,
     pub(super) hub: Hub,
     pub(super) cache: Arc<Cache>,
     pub(super) metrics: Arc<Metrics>,
-    /// `--enable-pprof`: the command line, for `/debug/pprof/`.
+    /// The command line to show at `/debug/pprof/cmdline`. `None` disables the pprof endpoints,
+    /// which need `--enable-pprof`.
     pub(super) pprof_arguments: Option<Vec<String>>,
-    /// For members that are spoken to by TLS.
+    /// The TLS configuration for fetching metrics from members, if they use TLS.
     pub(super) tls: Option<ClientTls>,
-    /// Counts the members that were asked.
+    /// The round-robin counter that selects the member to fetch metrics from.
     pub(super) next_member: AtomicUsize,
     /// Permits for fetching from members; see [`FETCHES_MAX`].
     pub(super) fetches: Semaphore,
@@ -66,7 +69,8 @@ impl HttpEndpoints {
         }
     }
 
-    /// What the proxy spends its time on, if that is shown.
+    /// Handles a `/debug/pprof/` request. Returns `None` for other paths, or if profiling is
+    /// disabled.
     pub(super) async fn profile<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let arguments = self.pprof_arguments.as_ref()?;
         if !profiles::handles_path(request.uri().path()) {
@@ -76,7 +80,8 @@ impl HttpEndpoints {
         Some(response.map(Body::new))
     }
 
-    /// Whether a member answers a linearizable read. A refusal for want of rights is an answer, too.
+    /// Checks that a member serves a linearizable read. A "permission denied" response counts as
+    /// healthy.
     async fn check_read(&self) -> Result<(), String> {
         let range = pb::RangeRequest {
             key: HEALTH_CHECK_KEY.into(),
@@ -104,13 +109,13 @@ impl HttpEndpoints {
         let watched =
             tokio::time::timeout(HEALTH_WATCH_TIMEOUT, self.hub.subscribe(&topic, 0)).await;
         match watched {
-            // A refusal is an answer.
+            // A rejected watch still proves that a member is responding.
             Ok(Ok(_) | Err(SubscribeError::Rejected(_))) => Ok(()),
             Ok(Err(SubscribeError::Failed(_))) | Err(_) => Err("WATCH TIMEOUT".to_owned()),
         }
     }
 
-    /// One member after the other is asked for its metrics.
+    /// Fetches `/metrics` from the next member in round-robin order.
     async fn member_metrics(&self) -> Response<Body> {
         let endpoints = self.upstream.endpoints();
         let index = self.next_member.fetch_add(1, Ordering::Relaxed) % endpoints.len();

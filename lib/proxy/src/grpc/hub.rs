@@ -1,14 +1,15 @@
-//! Watches that clients share: one stream to a member for each range and user, however many watch it.
+//! Watch coalescing: all clients that watch the same key range as the same user share one upstream
+//! stream.
 //!
 //! ```text
-//!   member ─► Broadcast (from now on) ─┬─► watcher that wants what comes
-//!                                      └─► watcher that wants what comes
-//!   member ─► a stream of its own ─► watcher that wants the past; joins the broadcast when it has caught up
+//!   member ─► Broadcast (current events) ─┬─► up-to-date watcher
+//!                                         └─► up-to-date watcher
+//!   member ─► dedicated stream ─► watcher that needs history; joins the broadcast once caught up
 //! ```
 //!
-//! A broadcast never waits: a watcher that does not take what is sent is let go, and comes back for what it has missed
-//! with a stream of its own. A broadcast whose stream breaks goes on after what it has told; one without listeners
-//! ends.
+//! A broadcast never blocks. It drops a watcher whose queue is full, and that watcher catches up on
+//! a dedicated stream. If the upstream stream breaks, the broadcast resumes after the last revision
+//! that it published. A broadcast closes when it has no watchers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,14 +26,16 @@ use tonic::{Code, Status, Streaming};
 use super::metrics::Metrics;
 use super::upstream::{Caller, Upstream};
 
-/// What may wait for one watcher; then it must catch up by itself.
+/// The maximum number of updates queued for one watcher. A watcher that falls further behind must
+/// catch up on a dedicated stream.
 const WATCHER_QUEUE_MAX: usize = 256;
-/// Between two attempts to open a broken stream.
+/// The delay before reopening a broken upstream stream.
 pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// etcd's words for a member without a leader.
+/// etcd's error message for a member that has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// What is watched, and by which user.
+/// A watched key range and the caller's credentials. Watchers with the same topic share an upstream
+/// stream.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Topic {
     pub(super) caller: Caller,
@@ -40,28 +43,28 @@ pub(super) struct Topic {
     pub(super) range_end: Bytes,
 }
 
-/// What a watcher hears.
+/// A message from an upstream watch stream, as delivered to a watcher.
 #[derive(Clone, Debug)]
 pub(super) enum WatchUpdate {
     Events(Arc<pb::WatchResponse>),
-    /// Nothing has happened up to the revision of this header.
+    /// A progress notification: all events up to the header's revision have been delivered.
     Progress(pb::ResponseHeader),
-    /// A member has ended the watch.
+    /// The member canceled the watch.
     Canceled(Arc<pb::WatchResponse>),
-    /// The stream is over with this.
+    /// The upstream stream failed with this status.
     Failed(Status),
 }
 
-/// Why there is no watch.
+/// The reason why an upstream watch could not be created or continued.
 #[derive(Clone, Debug)]
 pub(super) enum SubscribeError {
-    /// A member's answer to the attempt.
+    /// The member rejected or canceled the watch with this response.
     Rejected(Box<pb::WatchResponse>),
-    /// No member's answer.
+    /// The upstream stream failed without a watch response.
     Failed(Status),
 }
 
-/// All broadcasts; cheap to clone.
+/// The registry of shared upstream watches, by topic. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Hub {
     upstream: Upstream,
@@ -69,32 +72,35 @@ pub(super) struct Hub {
     broadcasts: Arc<Mutex<HashMap<Topic, Arc<Broadcast>>>>,
 }
 
-/// One stream and its listeners.
+/// One upstream watch stream, whose events are fanned out to its subscribers.
 #[derive(Debug)]
 struct Broadcast {
     state: Mutex<State>,
-    /// None until a member has answered.
+    /// The result of creating the upstream watch. `None` until the first attempt has succeeded or
+    /// failed.
     opened: watch::Sender<Option<Result<(), SubscribeError>>>,
-    /// A listener has left.
+    /// Notified when a [`BroadcastGuard`] is dropped, so that the broadcast can close if it is
+    /// unused.
     interest_dropped: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     header: pb::ResponseHeader,
-    /// Everything up to here has been told.
+    /// The revision up to which all events have been published to the subscribers.
     revision: i64,
     subscribers: Vec<mpsc::Sender<WatchUpdate>>,
-    /// How many listen, will listen, or catch up to listen.
+    /// The number of live [`BroadcastGuard`]s: watchers that are subscribed, about to subscribe, or
+    /// catching up.
     interest_count: usize,
-    /// No longer among the broadcasts.
+    /// Whether the broadcast has closed and been removed from the hub.
     is_closed: bool,
 }
 
-/// Where a watcher hears what happens.
+/// One watcher's source of updates: either a shared broadcast or a dedicated upstream stream.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    /// As of its beginning.
+    /// The response header at the start of the subscription.
     pub(super) header: pb::ResponseHeader,
     source: Source,
 }
@@ -107,19 +113,20 @@ enum Source {
     },
     Dedicated {
         responses: Box<Streaming<pb::WatchResponse>>,
-        /// Keeps the stream open.
+        /// The request half of the stream, held to keep the stream open.
         _requests: mpsc::Sender<pb::WatchRequest>,
-        /// It will join when it has caught up.
+        /// Keeps the broadcast running, so that the watcher can join it after catching up.
         _interest: BroadcastGuard,
     },
 }
 
-/// As long as there is one of it, a broadcast goes on.
+/// A reference count on a broadcast. The broadcast is not closed as unused while a guard exists.
 #[derive(Debug)]
 struct BroadcastGuard(Arc<Broadcast>);
 
 impl BroadcastGuard {
-    /// Only while the broadcasts are locked: it must not end meanwhile.
+    /// Creates a guard. The caller must hold the hub's lock, so that the broadcast cannot close
+    /// concurrently.
     fn new(broadcast: &Arc<Broadcast>) -> Self {
         broadcast.lock().interest_count += 1;
         Self(Arc::clone(broadcast))
@@ -138,7 +145,8 @@ impl Subscription {
         matches!(self.source, Source::Dedicated { .. })
     }
 
-    /// What is told next; nothing when this subscription is over and another one is needed.
+    /// Returns the next update, or `None` if this subscription has ended and the watcher must
+    /// subscribe again.
     pub(super) async fn next(&mut self) -> Option<WatchUpdate> {
         match &mut self.source {
             Source::Shared { updates, .. } => updates.recv().await,
@@ -164,7 +172,8 @@ impl Hub {
         }
     }
 
-    /// Everything from the revision `next` on, or from now on if that is zero.
+    /// Subscribes to `topic` starting at revision `next`, or at the current revision if `next` is
+    /// zero.
     pub(super) async fn subscribe(
         &self,
         topic: &Topic,
@@ -174,7 +183,7 @@ impl Hub {
             let interest = self.acquire_interest(topic);
             let mut opened = interest.0.opened.subscribe();
             let opened = opened.wait_for(Option::is_some).await;
-            let opened = opened.expect("the broadcast is held").clone();
+            let opened = opened.expect("the guard keeps the sender alive").clone();
             if let Some(Err(error)) = opened {
                 return Err(error);
             }
@@ -189,7 +198,8 @@ impl Hub {
         }
     }
 
-    /// A place in the broadcast, for a watcher that has caught up.
+    /// Joins the topic's broadcast at revision `next`. Returns `None` if no broadcast is open, or
+    /// if the watcher has not caught up with it.
     pub(super) fn rejoin(&self, topic: &Topic, next: i64) -> Option<Subscription> {
         let interest = self.lock().get(topic).map(BroadcastGuard::new)?;
         let is_open = matches!(&*interest.0.opened.borrow(), Some(Ok(())));
@@ -200,8 +210,9 @@ impl Hub {
         }
     }
 
-    /// Whether the caller may watch this now, and the revision that it is at: members do not hear of a watcher that
-    /// joins a broadcast.
+    /// Checks with a count-only range request that the caller may read `topic`, and returns the
+    /// response header. The check is needed because members never see a watcher that joins an
+    /// existing broadcast.
     pub(super) async fn authorize(&self, topic: &Topic) -> Result<pb::ResponseHeader, Status> {
         let range = pb::RangeRequest {
             key: topic.key.clone(),
@@ -268,7 +279,7 @@ impl Hub {
         }
     }
 
-    /// A stream with one watch.
+    /// Opens an upstream stream with a single watch on `topic`.
     async fn open_stream(
         &self,
         topic: &Topic,
@@ -278,7 +289,7 @@ impl Hub {
             key: topic.key.clone(),
             range_end: topic.range_end.clone(),
             start_revision,
-            // Each watcher leaves out what it does not want.
+            // Request everything. Each watcher filters out what its client did not request.
             progress_notify: true,
             prev_kv: true,
             ..pb::WatchCreateRequest::default()
@@ -288,7 +299,9 @@ impl Hub {
             let create = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(create.clone())),
             };
-            requests.try_send(create).expect("there is room for one");
+            requests
+                .try_send(create)
+                .expect("a new channel has capacity for one request");
             let request = topic.caller.request(ReceiverStream::new(body));
             let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
             async move {
@@ -299,7 +312,7 @@ impl Hub {
         Ok(opened.await?.into_inner())
     }
 
-    /// Interest in the broadcast of a topic, begun if there is none.
+    /// Returns a guard for the topic's broadcast, starting the broadcast if there is none.
     fn acquire_interest(&self, topic: &Topic) -> BroadcastGuard {
         let mut broadcasts = self.lock();
         if let Some(broadcast) = broadcasts.get(topic) {
@@ -315,7 +328,8 @@ impl Hub {
         BroadcastGuard::new(&broadcast)
     }
 
-    /// Carries a broadcast from its beginning to its end.
+    /// Runs a broadcast until it is unused, canceled or fails permanently, reconnecting after
+    /// transient failures.
     async fn run(self, topic: Topic, broadcast: Arc<Broadcast>) {
         loop {
             let is_new = broadcast.opened.borrow().is_none();
@@ -334,7 +348,8 @@ impl Hub {
             };
             let last_update = match last_update {
                 None => return,
-                // What was told once is gone on with, wherever that may be.
+                // The watch was already established, so reconnect to any member and resume after
+                // the last published revision.
                 Some(WatchUpdate::Failed(status))
                     if !broadcast.opened.borrow().is_none() && is_retryable(&status) =>
                 {
@@ -351,7 +366,8 @@ impl Hub {
         }
     }
 
-    /// Until the stream breaks: with what it did, or with nothing when all have left.
+    /// Publishes upstream responses to the subscribers. Returns the cancellation or failure that
+    /// ended the stream, or `None` if the broadcast closed as unused.
     async fn relay(
         &self,
         topic: &Topic,
@@ -412,7 +428,7 @@ impl Hub {
         }
     }
 
-    /// Changes the listeners, and counts them.
+    /// Applies `change` to the subscriber list, and updates the metric of coalesced watchers.
     fn update_subscribers(
         &self,
         state: &mut State,
@@ -430,7 +446,8 @@ impl Hub {
         }
     }
 
-    /// Ends a broadcast that has lost its last listener.
+    /// Removes disconnected subscribers, and closes the broadcast if no guard remains. Returns
+    /// whether it closed.
     fn close_if_unused(&self, topic: &Topic, broadcast: &Arc<Broadcast>) -> bool {
         let mut broadcasts = self.lock();
         let mut state = broadcast.lock();
@@ -445,7 +462,7 @@ impl Hub {
         true
     }
 
-    /// Ends a broadcast with a last word.
+    /// Closes a broadcast, sending `update` to its subscribers as the final message.
     fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: Option<WatchUpdate>) {
         let mut broadcasts = self.lock();
         broadcasts.remove(topic);
@@ -456,7 +473,8 @@ impl Hub {
         }
         self.update_subscribers(&mut state, Vec::clear);
         drop(state);
-        // Watchers that wait for the beginning hear of the end instead.
+        // Report the failure to watchers that are still waiting for the upstream watch to be
+        // created.
         let error = match update {
             Some(WatchUpdate::Canceled(response)) => {
                 SubscribeError::Rejected(Box::new((*response).clone()))
@@ -482,7 +500,7 @@ impl Broadcast {
     }
 }
 
-/// A response that is not the answer to the creation.
+/// Classifies an upstream watch response. The response must not be a creation confirmation.
 fn to_update(response: pb::WatchResponse) -> WatchUpdate {
     if response.canceled {
         WatchUpdate::Canceled(Arc::new(response))
@@ -493,7 +511,8 @@ fn to_update(response: pb::WatchResponse) -> WatchUpdate {
     }
 }
 
-/// Whether another connection may help.
+/// Returns whether reconnecting may resolve `status`. A "no leader" error is passed to the client
+/// instead.
 pub(super) fn is_retryable(status: &Status) -> bool {
     let is_transient = matches!(
         status.code(),

@@ -1,11 +1,12 @@
-//! Keys and values through the proxy: below the namespace, with serializable ranges out of the cache.
+//! The proxy's KV service: applies the namespace prefix, and serves serializable ranges from the
+//! cache.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_net::grpc::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::request_op::Request as Asked;
+use quorate_proto::etcdserverpb::request_op::Request as TxnOp;
 use tokio_stream::Empty;
 use tonic::{Request, Response, Status};
 
@@ -15,18 +16,19 @@ use super::monotonic_reads::MonotonicReads;
 use super::namespace::Namespace;
 use super::upstream::{Caller, Upstream};
 
-/// The KV service.
+/// The proxy's implementation of etcd's KV service.
 #[derive(Clone, Debug)]
 pub(super) struct KvProxy {
     pub(super) upstream: Upstream,
     pub(super) namespace: Namespace,
     pub(super) cache: Arc<Cache>,
     pub(super) metrics: Arc<Metrics>,
-    /// Reads do not go back, if that is wanted.
+    /// Enforces monotonic reads, if `--experimental-serializable-ordering` is set.
     pub(super) order: Option<Arc<MonotonicReads>>,
 }
 
-/// Throws away what a write changes, however the call ends: one that was given up may have been carried out.
+/// Invalidates the cached ranges that a write affects when it is dropped. This also covers a failed
+/// or canceled RPC, which may still have been applied.
 struct InvalidationGuard {
     cache: Arc<Cache>,
     ranges: Vec<(Bytes, Bytes)>,
@@ -48,7 +50,8 @@ impl KvProxy {
         }
     }
 
-    /// Below a prefix a missing key would be the prefix itself.
+    /// Rejects an empty key if a namespace is set. With the prefix added, the member would accept
+    /// it as a valid key.
     fn check_key(&self, key: &[u8]) -> Result<(), Status> {
         if key.is_empty() && !self.namespace.is_root() {
             return Err(Status::invalid_argument("etcdserver: key is not provided"));
@@ -57,21 +60,22 @@ impl KvProxy {
     }
 }
 
-/// All ranges that a transaction may write.
+/// Appends every key range that `txn` may write to `ranges`, including those of nested
+/// transactions.
 fn collect_write_ranges(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) {
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
-            Some(Asked::RequestPut(put)) => ranges.push((put.key.clone(), Bytes::new())),
-            Some(Asked::RequestDeleteRange(delete)) => {
+            Some(TxnOp::RequestPut(put)) => ranges.push((put.key.clone(), Bytes::new())),
+            Some(TxnOp::RequestDeleteRange(delete)) => {
                 ranges.push((delete.key.clone(), delete.range_end.clone()));
             }
-            Some(Asked::RequestTxn(txn)) => collect_write_ranges(txn, ranges),
-            Some(Asked::RequestRange(_)) | None => {}
+            Some(TxnOp::RequestTxn(txn)) => collect_write_ranges(txn, ranges),
+            Some(TxnOp::RequestRange(_)) | None => {}
         }
     }
 }
 
-/// Whether a transaction can be sent again.
+/// Returns whether `txn` has no writes, which makes it safe to retry.
 fn is_read_only(txn: &pb::TxnRequest) -> bool {
     let mut ranges = Vec::new();
     collect_write_ranges(txn, &mut ranges);
@@ -108,7 +112,8 @@ impl Kv for KvProxy {
             None => send().await?,
         };
         self.namespace.strip_all(&mut response.get_mut().kvs);
-        // What a fresh read has seen, the next stale one sees, too.
+        // Cache linearizable responses too, so that a later serializable read does not return older
+        // data.
         self.cache
             .insert(&caller, &range, generation, response.get_ref());
         Ok(response)
@@ -180,7 +185,8 @@ impl Kv for KvProxy {
             })
         };
         let mut response = match &self.order {
-            // What writes is as far as it gets, and is not sent twice.
+            // A transaction with writes always sees the latest revision, and must not be sent
+            // twice.
             Some(order) if read_only => order.read(|txn| txn.header.as_ref(), send).await?,
             _ => send().await?,
         };

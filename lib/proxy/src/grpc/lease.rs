@@ -1,9 +1,10 @@
-//! Leases through the proxy: renewals of all clients of one user go up one stream, each lease once at a time.
+//! The proxy's Lease service, with keep-alive coalescing. All clients of one user share an upstream
+//! stream, which has at most one renewal in flight per lease.
 //!
 //! ```text
-//!   client ─► renewal of 7 ─┐
-//!   client ─► renewal of 7 ─┼─► one request for 7 ─► member ─► its answer goes to all that wait for 7
-//!   client ─► renewal of 8 ─┘
+//!   client ─► renew lease 7 ─┐
+//!   client ─► renew lease 7 ─┼─► one request per lease ─► member ─► response to every waiter
+//!   client ─► renew lease 8 ─┘
 //! ```
 
 use std::collections::HashMap;
@@ -21,16 +22,17 @@ use tonic::{Request, Response, Status, Streaming};
 use super::namespace::Namespace;
 use super::upstream::{Caller, Upstream};
 
-/// Renewals of one client that may be under way at once; their answers keep their order.
+/// The maximum number of concurrent renewals per client stream. Responses are sent in request
+/// order.
 const IN_FLIGHT_MAX: usize = 64;
-/// Renewals of all clients that wait for the stream.
+/// The maximum number of renewals queued for one upstream stream.
 const QUEUE_MAX: usize = 256;
-/// An unused stream ends after this time.
+/// The idle time after which an upstream keep-alive stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
 
-/// The Lease service.
+/// The proxy's implementation of etcd's Lease service.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseProxy {
     pub(super) upstream: Upstream,
@@ -38,14 +40,14 @@ pub(super) struct LeaseProxy {
     pub(super) renewals: KeepAliveCoalescer,
 }
 
-/// The streams to the members, by user; cheap to clone.
+/// The upstream keep-alive streams, one per caller. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct KeepAliveCoalescer {
     upstream: Upstream,
     streams: Arc<Mutex<HashMap<Caller, mpsc::Sender<PendingRenewal>>>>,
 }
 
-/// A renewal that a client waits for.
+/// A client's request to renew a lease, with the channel for the response.
 #[derive(Debug)]
 struct PendingRenewal {
     id: i64,
@@ -67,7 +69,7 @@ impl KeepAliveCoalescer {
             let stream = self.stream(&caller);
             match stream.send(renewal).await {
                 Ok(()) => break,
-                // It has just ended.
+                // The stream has just closed, so retry on a new stream.
                 Err(mpsc::error::SendError(returned)) => renewal = returned,
             }
         }
@@ -79,7 +81,7 @@ impl KeepAliveCoalescer {
         reply_rx.await.unwrap_or_else(lost)
     }
 
-    /// The stream of a user, opened if there is none.
+    /// Returns the queue of the caller's upstream stream, opening a stream if there is none.
     fn stream(&self, caller: &Caller) -> mpsc::Sender<PendingRenewal> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(stream) = streams.get(caller).filter(|stream| !stream.is_closed()) {
@@ -93,20 +95,22 @@ impl KeepAliveCoalescer {
     }
 }
 
-/// Carries the renewals of one user until the stream breaks or is not used any more.
+/// Forwards one caller's renewals until the upstream stream fails or becomes idle, then fails all
+/// pending renewals.
 async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receiver<PendingRenewal>) {
     let mut waiting: HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>> = HashMap::new();
     let Some(first) = queue.recv().await else {
         return;
     };
     let (requests, body) = mpsc::channel(QUEUE_MAX);
-    // A member begins its answer with the first renewal.
+    // Queue a renewal before opening the stream, because a member starts its response only after
+    // the first request.
     let _ = requests.try_send(pb::LeaseKeepAliveRequest { id: first.id });
     waiting.entry(first.id).or_default().push(first.reply);
     let body = Mutex::new(Some(body));
     let opened = upstream.call(false, |channel| {
         let body = body.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let body = body.expect("a stream is opened once");
+        let body = body.expect("the call is never retried");
         let request = caller.request(ReceiverStream::new(body));
         let mut leases = upstream.lease(channel);
         async move { leases.lease_keep_alive(request).await }
@@ -126,7 +130,8 @@ async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receive
     }
 }
 
-/// Until the stream ends: why it did.
+/// Sends queued renewals upstream and delivers each response to its waiters. Returns the reason why
+/// the stream ended.
 async fn exchange(
     mut responses: Streaming<pb::LeaseKeepAliveResponse>,
     requests: &mpsc::Sender<pb::LeaseKeepAliveRequest>,

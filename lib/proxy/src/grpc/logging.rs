@@ -1,11 +1,12 @@
-//! `--experimental-enable-grpc-logging`: a log line for each message from and to clients, in etcd's words.
+//! gRPC payload logging (`--experimental-enable-grpc-logging`): one line per request or response
+//! message, in etcd's format.
 //!
-//! Messages are read while they pass: none is held up, changed or refused here. They are written as JSON by their
-//! descriptors, so that only what must not be logged is named.
+//! Messages are inspected in transit, and are never delayed, changed or rejected. Protobuf
+//! reflection converts them to JSON, so only the fields to redact need to be listed.
 //!
 //! ```text
 //!   frames ─► LoggedBody ────────────► the same frames
-//!                 └─► Messages ─► JSON, without secrets ─► log
+//!                 └─► MessageDecoder ─► JSON, without secrets ─► log
 //! ```
 
 use std::net::SocketAddr;
@@ -22,13 +23,14 @@ use tracing::info;
 
 use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, descriptors, find_method, frame_header};
 
-/// Longer messages are not kept until they are whole: the log has their length.
+/// The size limit for logging a message's content. A larger message is not buffered, and only its
+/// length is logged.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
-/// Fields that no log may have. A backup (`blob`) is among them for the hashes of all passwords in it.
+/// The fields that are never logged. `blob` is a snapshot chunk, which contains password hashes.
 const SECRET_FIELDS: [&str; 4] = ["password", "hashedPassword", "token", "blob"];
 
-/// Knows all calls and their messages.
+/// Holds the protobuf descriptors needed to log the messages of any etcd RPC.
 #[derive(Debug)]
 pub(super) struct MessageLogger {
     descriptors: DescriptorPool,
@@ -41,7 +43,8 @@ impl MessageLogger {
         }
     }
 
-    /// The call with this path, unless there is none: what is refused unread is not logged, as in etcd.
+    /// Returns a logger for the RPC at `path`, or `None` if the method is unknown. As in etcd,
+    /// requests that are rejected without being read are not logged.
     pub(super) fn find_call(&self, path: &str, peer: SocketAddr) -> Option<LoggedCall> {
         let (service, method) = path.strip_prefix('/')?.split_once('/')?;
         let method = find_method(&self.descriptors, service, method)?;
@@ -49,11 +52,11 @@ impl MessageLogger {
     }
 }
 
-/// One call, as its lines name it.
+/// The method and client of one RPC, which are included in each of its log lines.
 #[derive(Clone, Debug)]
 pub(super) struct LoggedCall {
     method: MethodDescriptor,
-    /// The client.
+    /// The client's address.
     peer: SocketAddr,
 }
 
@@ -64,12 +67,13 @@ enum Direction {
 }
 
 impl LoggedCall {
-    /// The same request; its messages are logged as they are read.
+    /// Wraps `request` so that its messages are logged as they are read.
     pub(super) fn request(&self, request: Request<Body>) -> Request<Body> {
         request.map(|body| self.body(body, Direction::Request))
     }
 
-    /// The same response; its messages are logged as they are sent, or at once why there is none.
+    /// Wraps `response` so that its messages are logged as they are sent. An error status in the
+    /// headers is logged immediately.
     pub(super) fn response(&self, response: Response<Body>) -> Response<Body> {
         if let Some(status) = Status::from_header_map(response.headers())
             && status.code() != Code::Ok
@@ -116,7 +120,7 @@ impl LoggedCall {
     }
 }
 
-/// A body as it is, whose messages are logged when they have passed.
+/// An HTTP body that forwards its frames unchanged, and logs each gRPC message in them.
 #[derive(Debug)]
 struct LoggedBody {
     body: Body,
@@ -156,13 +160,13 @@ impl http_body::Body for LoggedBody {
     }
 }
 
-/// Finds the messages in the bytes of a body.
+/// Reassembles length-prefixed gRPC messages from the chunks of an HTTP body.
 #[derive(Debug)]
 struct MessageDecoder {
     descriptor: MessageDescriptor,
-    /// The beginning of a message that has not come whole; empty while one is skipped.
+    /// The bytes received so far of an incomplete message. Empty while a message is being skipped.
     buffer: BytesMut,
-    /// What has yet to come of a message that is skipped.
+    /// The number of bytes remaining in the message that is being skipped.
     bytes_to_skip: usize,
 }
 
@@ -175,10 +179,12 @@ impl MessageDecoder {
         }
     }
 
-    /// What to log for each message that these bytes complete.
+    /// Consumes a chunk of the body, and returns the log text for each message that it completes or
+    /// starts to skip.
     fn read(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut contents = Vec::new();
-        // In pieces, since a long message that comes at once must not be copied only to be skipped.
+        // Process the input in bounded chunks, so that a large message is not copied into the
+        // buffer only to be skipped.
         for chunk in bytes.chunks(MESSAGE_BYTES_MAX) {
             let skipped = self.bytes_to_skip.min(chunk.len());
             self.bytes_to_skip -= skipped;
@@ -190,7 +196,8 @@ impl MessageDecoder {
         contents
     }
 
-    /// Takes a message out of the buffer: a whole one, or what is there of one to skip.
+    /// Removes the next message from the buffer and returns its log text, or `None` if more bytes
+    /// are needed. A large or compressed message is skipped without waiting for all of it.
     fn take(&mut self) -> Option<String> {
         let (is_compressed, length) = frame_header(&self.buffer)?;
         if is_compressed || length > MESSAGE_BYTES_MAX {
@@ -210,12 +217,13 @@ impl MessageDecoder {
     }
 }
 
-/// All that is said of a message without its content.
+/// Returns the placeholder that is logged when a message's content cannot be shown.
 fn length_text(length: usize) -> String {
     format!("{length} bytes")
 }
 
-/// A message without its secrets, in the protocol's own mapping to JSON; nothing if it is malformed.
+/// Converts a message to canonical protobuf JSON, omitting [`SECRET_FIELDS`]. Returns `None` if the
+/// message is malformed.
 fn json(descriptor: MessageDescriptor, message: BytesMut) -> Option<String> {
     let mut message = DynamicMessage::decode(descriptor, message).ok()?;
     for name in SECRET_FIELDS {
@@ -235,11 +243,11 @@ mod tests {
     fn call(path: &str) -> LoggedCall {
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
         let call = MessageLogger::new().find_call(path, peer);
-        call.expect("there is such a call")
+        call.unwrap()
     }
 
     fn frame(message: &impl Message) -> Vec<u8> {
-        let length = u32::try_from(message.encoded_len()).expect("it is short");
+        let length = u32::try_from(message.encoded_len()).unwrap();
         let header = [&[0], &length.to_be_bytes()[..]].concat();
         [header, message.encode_to_vec()].concat()
     }
@@ -265,7 +273,7 @@ mod tests {
             let mut messages = puts();
             let chunks = bytes.chunks(size);
             let contents: Vec<_> = chunks.flat_map(|chunk| messages.read(chunk)).collect();
-            assert_eq!(contents, [PUT, r#"{"key":"Zm9v"}"#], "{size} at once");
+            assert_eq!(contents, [PUT, r#"{"key":"Zm9v"}"#], "chunk size {size}");
         }
     }
 
@@ -284,7 +292,7 @@ mod tests {
                 assert!(messages.buffer.len() <= FRAME_HEADER_BYTES + MESSAGE_BYTES_MAX);
             }
             let expected = [&format!("{length} bytes"), "2 bytes", "1 bytes", PUT];
-            assert_eq!(contents, expected, "{size} at once");
+            assert_eq!(contents, expected, "chunk size {size}");
         }
     }
 
@@ -379,18 +387,10 @@ mod tests {
         let body = Body::new(StreamBody::new(tokio_stream::iter(frames)));
         let mut passed = call("/etcdserverpb.KV/Put").body(body, Direction::Request);
         for expected in [bytes.slice(..7), bytes.slice(7..)] {
-            let frame = passed
-                .frame()
-                .await
-                .expect("it goes on")
-                .expect("it is whole");
-            assert_eq!(frame.into_data().expect("it is data"), expected);
+            let frame = passed.frame().await.unwrap().unwrap();
+            assert_eq!(frame.into_data().unwrap(), expected);
         }
-        let last = passed
-            .frame()
-            .await
-            .expect("it goes on")
-            .expect("it is whole");
-        assert_eq!(last.into_trailers().expect("it is the end"), trailers);
+        let last = passed.frame().await.unwrap().unwrap();
+        assert_eq!(last.into_trailers().unwrap(), trailers);
     }
 }

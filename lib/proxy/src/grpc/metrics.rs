@@ -1,11 +1,11 @@
-//! The numbers of the proxy itself, by etcd's names: `/proxy/metrics`.
+//! The proxy's own Prometheus metrics, served at `/proxy/metrics` under etcd's names.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::cache::Cache;
 
-/// Goes up, and for what is there now also down.
+/// An atomic counter or gauge.
 #[derive(Debug, Default)]
 pub(super) struct Metric(AtomicU64);
 
@@ -27,25 +27,27 @@ impl Metric {
     }
 }
 
-/// All of them.
+/// The proxy's cache and watch coalescing metrics.
 #[derive(Debug, Default)]
 pub(super) struct Metrics {
     pub(super) cache_hits: Metric,
     pub(super) cache_misses: Metric,
-    /// Events that were sent to a client without having been fetched for it.
+    /// The number of event deliveries that needed no upstream fetch of their own, because the watch
+    /// was shared.
     pub(super) events_coalesced: Metric,
-    /// Watchers that share the stream of another one now.
+    /// The number of watchers that currently share another watcher's upstream stream.
     pub(super) watchers_coalesced: Metric,
 }
 
 impl Metrics {
-    /// In Prometheus' text format.
+    /// Renders the metrics in the Prometheus text format.
     pub(super) fn render(&self, cache: &Cache) -> String {
         let mut text = String::new();
         let mut write = |name: &str, kind: &str, help: &str, value: u64| {
             let name = format!("etcd_grpc_proxy_{name}");
             let lines = format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
-            text.write_str(&lines).expect("a string takes anything");
+            text.write_str(&lines)
+                .expect("writing to a String cannot fail");
         };
         let hits = self.cache_hits.value();
         let misses = self.cache_misses.value();

@@ -1,13 +1,15 @@
-//! `quorate grpc-proxy start`: a proxy that understands the calls that it carries.
+//! `quorate grpc-proxy start`: a layer 7 proxy for the etcd API, with read caching and watch
+//! coalescing.
 //!
 //! ```text
-//!   clients ─► door ─┬─► kv (cache, namespace) ──────┐
-//!                    ├─► watch ─► hub (shared) ──────┼─► upstream ─► members
-//!                    ├─► lease (shared renewals) ────┤
-//!                    └─► everything else, as it is ──┘
+//!   clients ─► router ─┬─► kv (cache, namespace) ──────────┐
+//!                      ├─► watch ─► hub (shared streams) ──┼─► upstream ─► members
+//!                      ├─► lease (coalesced keep-alives) ──┤
+//!                      └─► other RPCs, unchanged ──────────┘
 //! ```
 //!
-//! Puts the pieces together. A proxy keeps nothing that the members do not have.
+//! This module builds the services from the flags and starts the listeners. The proxy holds no data
+//! that the members do not also have.
 
 mod cache;
 mod cluster;
@@ -60,16 +62,17 @@ use self::upstream::Upstream;
 use self::watch::WatchProxy;
 use crate::{discovery, listener};
 
-/// For making one connection to a member.
+/// The timeout for connecting to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a client may send in one message, as in Go's library.
+/// The maximum size of a client's request message. This is gRPC-Go's default.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// As good as forever.
+/// A timeout long enough never to expire, used when the keepalive timeout is disabled.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
-/// What a member takes as the most streams that a number can say.
+/// The cap on concurrent HTTP/2 streams per connection, even if `--max-concurrent-streams` is
+/// higher. It equals a member's default limit.
 const STREAMS_MAX: u32 = 16_384;
 
-/// Runs until the process is ended.
+/// Runs the gRPC proxy until the process is terminated.
 pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     command_line::check(values)?;
     let level = if values.is_set("debug") {
@@ -100,7 +103,7 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     if !interval.is_zero() {
         tokio::spawn(services.upstream.clone().auto_sync(interval));
     }
-    // The metrics listener has its own share, so that clients cannot lock out probes.
+    // Reserve descriptors for the metrics listener, so that clients cannot lock out health probes.
     let descriptors = listener::client_descriptors();
     let metrics_max = descriptors / 32;
     let metrics = values.text("metrics-addr");
@@ -135,13 +138,13 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// A limit in bytes; no number above 0 leaves it to the client library.
+/// Returns the byte limit in the flag `name`, or `default` if the flag is zero or negative.
 fn bytes_max(values: &Arguments, name: &str, default: usize) -> usize {
     let bytes = usize::try_from(values.int(name)).unwrap_or(0);
     if bytes == 0 { default } else { bytes }
 }
 
-/// Everything that is served, around one client of the members.
+/// Builds the proxy's gRPC services and HTTP endpoints, and the upstream client that they share.
 fn build_services(
     values: &Arguments,
     endpoints: &[String],
@@ -210,7 +213,7 @@ fn build_services(
             .send_compressed(Gzip),
         members: ProxyRegistry {
             own_address: values.text("advertise-client-url").to_owned(),
-            // As etcd's, a proxy writes itself where its clients write.
+            // Like etcd's proxy, register under the `--namespace` prefix.
             prefix: match values.text("resolver-prefix") {
                 "" => String::new(),
                 prefix => format!("{}{prefix}", values.text("namespace")),
@@ -245,14 +248,15 @@ fn build_services(
     })
 }
 
-/// A certificate that names a user would lend that user's name to every client of the proxy.
+/// Rejects a client certificate that has a Common Name. Members would authenticate every client of
+/// the proxy as that user.
 fn check_no_common_name(cert_file: &str) -> Result<(), String> {
     if cert_file.is_empty() {
         return Ok(());
     }
     let certificates = CertificateDer::pem_file_iter(cert_file)
         .map_err(|error| format!("open {cert_file}: {error}"))?;
-    // The first one is the proxy's; those behind it signed it.
+    // Only the first certificate is the proxy's own. The rest are its chain.
     if let Some(certificate) = certificates.flatten().next() {
         let name = PeerCertificate::parse(&certificate).map(|parsed| parsed.common_name);
         if let Some(name) = name.filter(|name| !name.is_empty()) {
@@ -264,7 +268,8 @@ fn check_no_common_name(cert_file: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// How members are spoken to; in plain text if nothing is said of it.
+/// Returns the TLS settings for connections to members, or `None` for plaintext if no TLS flag is
+/// set.
 fn client_tls(values: &Arguments) -> Option<TlsInfo> {
     let info = TlsInfo {
         trusted_ca_file: values.text("cacert").to_owned(),
@@ -284,7 +289,8 @@ fn client_tls(values: &Arguments) -> Option<TlsInfo> {
     is_configured.then_some(info)
 }
 
-/// How clients speak to the proxy; in plain text if nothing is said of it.
+/// Returns the TLS configuration for the proxy's listener, or `None` for plaintext if no TLS flag
+/// is set.
 fn server_tls(values: &Arguments) -> Result<Option<ServerTls>, String> {
     let mut info = TlsInfo {
         trusted_ca_file: values.text("trusted-ca-file").to_owned(),
@@ -313,7 +319,7 @@ fn server_tls(values: &Arguments) -> Result<Option<ServerTls>, String> {
     Ok(Some(tls))
 }
 
-/// The name of this machine.
+/// Returns this machine's host name, or `localhost` if it cannot be read.
 fn host_name() -> String {
     let read = std::fs::read_to_string("/proc/sys/kernel/hostname");
     read.map_or_else(|_| "localhost".to_owned(), |name| name.trim().to_owned())
@@ -325,7 +331,7 @@ mod tests {
 
     #[test]
     fn client_certificate_with_a_common_name_is_rejected() {
-        let directory = tempfile::TempDir::new().expect("a directory");
+        let directory = tempfile::TempDir::new().unwrap();
         let write = |name: Option<&str>| {
             let mut parameters = rcgen::CertificateParams::default();
             parameters.distinguished_name = rcgen::DistinguishedName::new();
@@ -333,14 +339,14 @@ mod tests {
                 let subject = &mut parameters.distinguished_name;
                 subject.push(rcgen::DnType::CommonName, name);
             }
-            let key = rcgen::KeyPair::generate().expect("a key");
-            let certificate = parameters.self_signed(&key).expect("a certificate");
+            let key = rcgen::KeyPair::generate().unwrap();
+            let certificate = parameters.self_signed(&key).unwrap();
             let path = directory.path().join("cert.pem");
-            std::fs::write(&path, certificate.pem()).expect("written");
-            path.to_str().expect("it is text").to_owned()
+            std::fs::write(&path, certificate.pem()).unwrap();
+            path.to_str().unwrap().to_owned()
         };
         assert_eq!(check_no_common_name(&write(None)), Ok(()));
-        let error = check_no_common_name(&write(Some("alice"))).expect_err("it has a name");
+        let error = check_no_common_name(&write(Some("alice"))).unwrap_err();
         assert!(error.starts_with("cert has non empty Common Name (alice): "));
     }
 }

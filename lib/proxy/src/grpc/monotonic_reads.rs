@@ -1,7 +1,7 @@
-//! `--experimental-serializable-ordering`: no read is answered from an older revision than a read before it, though
-//! members are not equally far.
+//! Monotonic reads across members (`--experimental-serializable-ordering`): a read never returns an
+//! older revision than an earlier read did, even if a member lags.
 //!
-//! What comes out of the cache is not looked at, as in etcd.
+//! As in etcd, responses from the cache are not checked.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -12,16 +12,18 @@ use tracing::{info, warn};
 
 use super::upstream::Upstream;
 
-/// How often each member may answer too old before none is expected to be further.
+/// The number of times to cycle through the members before a read fails because all of them are
+/// stale.
 const ROUNDS_MAX: usize = 5;
-/// Between two attempts to learn how far the cluster is.
+/// The delay between attempts to read the cluster's revision at startup.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How far answers have been.
+/// Tracks the highest revision returned to clients, and retries reads that return an older
+/// revision.
 #[derive(Debug)]
 pub(super) struct MonotonicReads {
     upstream: Upstream,
-    /// The largest revision of an answer; never goes down.
+    /// The highest revision seen in a response. It never decreases.
     revision: AtomicI64,
 }
 
@@ -33,7 +35,7 @@ impl MonotonicReads {
         }
     }
 
-    /// Learns how far the cluster is, however long that takes.
+    /// Initializes the revision with a linearizable read, retrying until it succeeds.
     pub(super) async fn initialize(&self) {
         info!("waiting for linearized read from cluster to recover ordering");
         let range = pb::RangeRequest {
@@ -61,7 +63,8 @@ impl MonotonicReads {
         }
     }
 
-    /// Asks one member after the other until an answer is as far as any was when the question came.
+    /// Calls `send` against successive members until a response is at least as recent as every
+    /// response returned before this call began.
     pub(super) async fn read<T, F>(
         &self,
         header: impl Fn(&T) -> Option<&pb::ResponseHeader>,

@@ -1,21 +1,22 @@
-//! Keys below a prefix that clients do not see: `--namespace`.
+//! Key namespacing (`--namespace`): adds a prefix to the keys in requests, and strips it from the
+//! keys in responses.
 //!
-//! Owns how keys and ranges are moved below the prefix and back. An empty prefix changes nothing.
+//! An empty prefix changes nothing.
 
 use bytes::{Bytes, BytesMut};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::request_op::Request as Asked;
-use quorate_proto::etcdserverpb::response_op::Response as Answered;
+use quorate_proto::etcdserverpb::request_op::Request as TxnOp;
+use quorate_proto::etcdserverpb::response_op::Response as TxnOpResponse;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
-/// The range end that means "to the last key".
+/// etcd's special `range_end`, which selects every key from `key` onward.
 const OPEN_RANGE_END: &[u8] = b"\0";
 
-/// A prefix; cheap to clone.
+/// A key prefix that is hidden from clients. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Namespace {
     prefix: Bytes,
-    /// The first key after all with the prefix.
+    /// The exclusive end of the namespace: the first key after all keys with the prefix.
     end: Bytes,
 }
 
@@ -49,7 +50,7 @@ impl Namespace {
         *key = prefixed.freeze();
     }
 
-    /// Moves a range below the prefix.
+    /// Adds the prefix to a key range. An open-ended range stops at the end of the namespace.
     pub(super) fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) {
         if self.is_root() {
             return;
@@ -68,7 +69,8 @@ impl Namespace {
         }
     }
 
-    /// Moves a transaction with all that is nested in it below the prefix.
+    /// Adds the prefix to every key in a transaction, including its comparisons and nested
+    /// transactions.
     pub(super) fn prefix_txn(&self, request: &mut pb::TxnRequest) {
         if self.is_root() {
             return;
@@ -78,20 +80,20 @@ impl Namespace {
         }
         for operation in request.success.iter_mut().chain(&mut request.failure) {
             match &mut operation.request {
-                Some(Asked::RequestRange(range)) => {
+                Some(TxnOp::RequestRange(range)) => {
                     self.prefix_range(&mut range.key, &mut range.range_end)
                 }
-                Some(Asked::RequestPut(put)) => self.prefix_put(put),
-                Some(Asked::RequestDeleteRange(delete)) => {
+                Some(TxnOp::RequestPut(put)) => self.prefix_put(put),
+                Some(TxnOp::RequestDeleteRange(delete)) => {
                     self.prefix_range(&mut delete.key, &mut delete.range_end);
                 }
-                Some(Asked::RequestTxn(txn)) => self.prefix_txn(txn),
+                Some(TxnOp::RequestTxn(txn)) => self.prefix_txn(txn),
                 None => {}
             }
         }
     }
 
-    /// A key as the client knows it.
+    /// Removes the prefix from `key`, if present.
     pub(super) fn strip(&self, key: &mut Bytes) {
         if key.starts_with(&self.prefix) {
             *key = key.slice(self.prefix.len()..);
@@ -113,7 +115,7 @@ impl Namespace {
         }
     }
 
-    /// The keys of a lease: those of other namespaces are not shown.
+    /// Strips the prefix from a lease's attached keys, and drops the keys outside the namespace.
     pub(super) fn strip_keys(&self, keys: &mut Vec<Bytes>) {
         keys.retain(|key| key.starts_with(&self.prefix));
         for key in keys {
@@ -124,10 +126,12 @@ impl Namespace {
     pub(super) fn strip_txn(&self, response: &mut pb::TxnResponse) {
         for operation in &mut response.responses {
             match &mut operation.response {
-                Some(Answered::ResponseRange(range)) => self.strip_all(&mut range.kvs),
-                Some(Answered::ResponsePut(put)) => self.strip_all(&mut put.prev_kv),
-                Some(Answered::ResponseDeleteRange(delete)) => self.strip_all(&mut delete.prev_kvs),
-                Some(Answered::ResponseTxn(txn)) => self.strip_txn(txn),
+                Some(TxnOpResponse::ResponseRange(range)) => self.strip_all(&mut range.kvs),
+                Some(TxnOpResponse::ResponsePut(put)) => self.strip_all(&mut put.prev_kv),
+                Some(TxnOpResponse::ResponseDeleteRange(delete)) => {
+                    self.strip_all(&mut delete.prev_kvs)
+                }
+                Some(TxnOpResponse::ResponseTxn(txn)) => self.strip_txn(txn),
                 None => {}
             }
         }
@@ -177,7 +181,7 @@ mod tests {
             request: Some(request),
         };
         let inner = pb::TxnRequest {
-            success: vec![operation(Asked::RequestPut(put))],
+            success: vec![operation(TxnOp::RequestPut(put))],
             ..pb::TxnRequest::default()
         };
         let mut outer = pb::TxnRequest {
@@ -185,16 +189,16 @@ mod tests {
                 key: "c".into(),
                 ..pb::Compare::default()
             }],
-            failure: vec![operation(Asked::RequestTxn(inner))],
+            failure: vec![operation(TxnOp::RequestTxn(inner))],
             ..pb::TxnRequest::default()
         };
         Namespace::new("p/").prefix_txn(&mut outer);
         assert_eq!(outer.compare[0].key, "p/c");
-        let Some(Asked::RequestTxn(inner)) = &outer.failure[0].request else {
-            panic!("it was one");
+        let Some(TxnOp::RequestTxn(inner)) = &outer.failure[0].request else {
+            panic!("expected a nested transaction");
         };
-        let Some(Asked::RequestPut(put)) = &inner.success[0].request else {
-            panic!("it was one");
+        let Some(TxnOp::RequestPut(put)) = &inner.success[0].request else {
+            panic!("expected a put");
         };
         assert_eq!(put.key, "p/k");
     }

@@ -1,4 +1,5 @@
-//! Where clients come in: the listeners, TLS, and which call goes where.
+//! Accepts client connections, terminates TLS, and routes each request to a gRPC service or an HTTP
+//! endpoint.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -36,7 +37,7 @@ use super::monotonic_reads::MonotonicReads;
 use super::upstream::Upstream;
 use super::watch::WatchProxy;
 
-/// Everything that is served.
+/// The proxy's gRPC services, HTTP endpoints and HTTP/2 settings, shared by all connections.
 #[derive(Debug)]
 pub(super) struct ProxyServices {
     pub(super) kv: KvServer<KvProxy>,
@@ -45,7 +46,7 @@ pub(super) struct ProxyServices {
     pub(super) members: ProxyRegistry,
     pub(super) upstream: Upstream,
     pub(super) order: Option<Arc<MonotonicReads>>,
-    /// Only if messages are to be logged.
+    /// The message logger, if `--experimental-enable-grpc-logging` is set.
     pub(super) logging: Option<MessageLogger>,
     pub(super) http: HttpEndpoints,
     pub(super) streams_max: u32,
@@ -53,7 +54,8 @@ pub(super) struct ProxyServices {
     pub(super) keepalive_timeout: Duration,
 }
 
-/// Serves all connections, for ever.
+/// Accepts and serves connections forever. Unless `with_grpc` is set, only the health and metrics
+/// endpoints are served.
 pub(super) async fn serve(
     services: Arc<ProxyServices>,
     listener: Listener,
@@ -153,7 +155,8 @@ impl ProxyServices {
         };
         let call = |request| deadline.limit_call(|| self.route_grpc(request));
         let mut request = request.map(Body::new);
-        // If it were forwarded, tonic's channel would enforce it too, and report another status.
+        // Remove the `grpc-timeout` header. If it were forwarded, tonic's channel would also
+        // enforce the deadline, and would report a different status.
         request.headers_mut().remove(deadline::HEADER);
         let logging = self.logging.as_ref();
         match logging.and_then(|logging| logging.find_call(request.uri().path(), remote)) {
@@ -202,7 +205,7 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
     content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// An answer that did not come from a service.
+/// Encodes a `MemberList` response as a complete unary gRPC response, without a tonic service.
 fn member_list_response(message: &pb::MemberListResponse) -> Response<Body> {
     use bytes::{BufMut as _, BytesMut};
     use http_body::Frame;
@@ -210,7 +213,7 @@ fn member_list_response(message: &pb::MemberListResponse) -> Response<Body> {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
     frame.put_u8(0);
-    frame.put_u32(u32::try_from(length).expect("a list of members is small"));
+    frame.put_u32(u32::try_from(length).expect("a member list is smaller than 4 GiB"));
     message.encode_raw(&mut frame);
     let mut trailers = http::HeaderMap::new();
     trailers.insert("grpc-status", http::HeaderValue::from_static("0"));

@@ -1,7 +1,7 @@
-//! The members behind the proxy: one connection in use, another one when it fails, and calls that are handed on as
-//! they are.
+//! The proxy's connection to the cluster: uses one member at a time, fails over to the next, and
+//! forwards RPCs.
 //!
-//! The rule of the client library holds here, too: what may have changed something is never sent twice.
+//! As in the client library, a request that may have changed state is never retried.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -19,24 +19,25 @@ use tonic::{Code, Request, Response, Status};
 use tower::{Service as _, ServiceExt as _};
 use tracing::{info, warn};
 
-/// What members look at in a call's metadata.
+/// The gRPC metadata keys that members use, and that the proxy therefore forwards.
 const FORWARDED_METADATA: [&str; 4] = ["token", "authorization", "hasleader", "client-api-version"];
 
-/// How long members may take to say where they are.
+/// The timeout for refreshing the endpoints from the member list.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The members; cheap to clone.
+/// A client for the members behind the proxy, with failover. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
-    /// Another one when the members are elsewhere.
+    /// The current client, which is replaced when the members' endpoints change.
     client: Arc<RwLock<Arc<Client>>>,
-    /// The largest message that is sent to a member.
+    /// The size limit for a message sent to a member, in bytes.
     send_bytes_max: usize,
-    /// The largest one that is taken from a member.
+    /// The size limit for a message received from a member, in bytes.
     receive_bytes_max: usize,
 }
 
-/// What a caller shows of itself, for calls that are made in its name.
+/// A client's forwarded gRPC metadata, including its credentials, for upstream requests made on its
+/// behalf.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Caller(Vec<(&'static str, Vec<u8>)>);
 
@@ -49,7 +50,7 @@ impl Caller {
         Self(named.collect())
     }
 
-    /// A request in this caller's name.
+    /// Builds a request that carries this caller's metadata.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut headers = HeaderMap::new();
         for (name, value) in &self.0 {
@@ -76,17 +77,17 @@ impl Upstream {
         Arc::clone(&self.client.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Where the members are.
+    /// Returns the current member endpoints.
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         self.client().endpoints().to_vec()
     }
 
-    /// The next call goes to the next member.
+    /// Switches to the next member for subsequent calls.
     pub(super) fn next_member(&self) {
         self.client().rotate_endpoint();
     }
 
-    /// Asks the members where they are each time the interval has passed, and goes there.
+    /// Refreshes the endpoints from the cluster's member list every `interval`.
     pub(super) async fn auto_sync(self, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
@@ -127,7 +128,8 @@ impl Upstream {
             .max_encoding_message_size(self.send_bytes_max)
     }
 
-    /// Makes a call on the connection in use. What only reads goes on to other members while they are unavailable.
+    /// Runs `send` on the current connection. If the member is unavailable and `read_only` is set,
+    /// retries on the other members.
     pub(super) async fn call<T, F>(
         &self,
         read_only: bool,
@@ -153,7 +155,7 @@ impl Upstream {
         }
     }
 
-    /// Hands a call on without looking into it, streams included.
+    /// Forwards a unary or streaming RPC to a member without decoding it.
     pub(super) async fn forward(&self, request: HttpRequest<Body>) -> HttpResponse<Body> {
         match self.try_forward(request).await {
             Ok(response) => response,
@@ -187,7 +189,8 @@ impl Upstream {
     }
 }
 
-/// Where members take calls; those that have not started yet and learners do not.
+/// Returns the client URLs of the members that serve requests, which excludes learners and members
+/// that have not started.
 fn serving_endpoints(members: &[pb::Member]) -> Vec<Endpoint> {
     let members = members.iter();
     let serving = members.filter(|member| !member.name.is_empty() && !member.is_learner);
@@ -195,7 +198,7 @@ fn serving_endpoints(members: &[pb::Member]) -> Vec<Endpoint> {
     urls.filter_map(|url| url.parse().ok()).collect()
 }
 
-/// No member could be reached.
+/// Converts a failure to connect to the members into a gRPC status.
 fn unavailable(error: ClientError) -> Status {
     Status::new(error.code(), error.to_string())
 }
@@ -219,6 +222,6 @@ mod tests {
             member("d", false, "nowhere"),
         ];
         let endpoints = serving_endpoints(&members);
-        assert_eq!(endpoints, ["http://a:1".parse().expect("it is one")]);
+        assert_eq!(endpoints, ["http://a:1".parse().unwrap()]);
     }
 }

@@ -1,6 +1,7 @@
-//! Watches through the proxy: each client's stream, and what each of its watchers wants to hear.
+//! The proxy's Watch service: multiplexes the watchers of each client stream.
 //!
-//! Owns ids, filters and the namespace. Where events come from is the business of the [`Hub`].
+//! This module assigns watch IDs, and applies event filters and the namespace. The [`Hub`] supplies
+//! the events.
 
 use std::collections::HashMap;
 
@@ -22,43 +23,43 @@ use super::hub::{
 use super::namespace::Namespace;
 use super::upstream::Caller;
 
-/// Answers of one stream that may wait for its client.
+/// The maximum number of responses queued for one client stream.
 const RESPONSE_QUEUE_MAX: usize = 64;
-/// The id of a watcher that there is not.
+/// The watch ID in a response that rejects a create request.
 const INVALID_WATCH_ID: i64 = -1;
-/// An empty key is the first one there can be.
+/// The smallest valid key, which replaces an empty key in a create request.
 const FIRST_KEY: &[u8] = b"\0";
 
 type ResponseSender = mpsc::Sender<Result<pb::WatchResponse, Status>>;
 
-/// The Watch service.
+/// The proxy's implementation of etcd's Watch service.
 #[derive(Clone, Debug)]
 pub(super) struct WatchProxy {
     pub(super) hub: Hub,
     pub(super) namespace: Namespace,
 }
 
-/// One client's stream.
+/// The state of one client's watch stream.
 struct ClientStream {
     proxy: WatchProxy,
     caller: Caller,
     responses: ResponseSender,
     watchers: Watchers,
-    /// The id of the next watcher that asks for none.
+    /// The next ID to try for a create request that does not specify a watch ID.
     next_id: i64,
 }
 
-/// The tasks of a stream's watchers, which end with it.
+/// The tasks of a stream's watchers, by watch ID. Dropping this aborts them.
 #[derive(Default)]
 struct Watchers(HashMap<i64, JoinHandle<()>>);
 
-/// One watcher.
+/// One client watch, which runs as its own task.
 struct Watcher {
     proxy: WatchProxy,
     topic: Topic,
     request: pb::WatchCreateRequest,
     id: i64,
-    /// The first revision that it has not heard of.
+    /// The first revision that the watcher has not yet processed.
     next_revision: i64,
     responses: ResponseSender,
 }
@@ -93,7 +94,8 @@ impl Watch for WatchProxy {
 }
 
 impl ClientStream {
-    /// Answers one request after the other, so that creations are confirmed in their order.
+    /// Handles the client's requests sequentially, so that watches are confirmed in the order in
+    /// which they were requested.
     async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) {
         while let Ok(Some(request)) = requests.message().await {
             let sent = match request.request_union {
@@ -159,7 +161,8 @@ impl ClientStream {
         if create_request.watch_id == 0 {
             self.next_id = id + 1;
         }
-        // What the client may have seen already is not told as new, though the broadcast has still to tell it.
+        // The broadcast may lag behind a revision that the client has already seen. Start after the
+        // member's current revision, so that old events are not reported as new.
         let mut header = subscription.header;
         header.revision = header.revision.max(current_revision);
         self.send(pb::WatchResponse {
@@ -187,7 +190,7 @@ impl ClientStream {
         Ok(())
     }
 
-    /// Ends the stream.
+    /// Terminates the client's stream with `status`.
     async fn fail(&self, status: Status) -> Result<(), ()> {
         let _ = self.responses.send(Err(status)).await;
         Err(())
@@ -210,7 +213,7 @@ impl ClientStream {
             return Ok(());
         };
         watcher.abort();
-        // Nothing is heard of it after this.
+        // Wait for the task to stop, so that no event follows the cancel response.
         let had_finished = watcher.await.is_ok();
         if had_finished {
             return Ok(());
@@ -226,7 +229,8 @@ impl ClientStream {
 }
 
 impl Watcher {
-    /// Until the client or a member ends it.
+    /// Forwards updates to the client until the watch is canceled or fails, subscribing again
+    /// whenever the subscription ends.
     async fn run(mut self, mut subscription: Subscription) {
         loop {
             let Some(update) = subscription.next().await else {
@@ -314,7 +318,8 @@ impl Watcher {
         self.responses.send(Ok(progress)).await.map_err(drop)
     }
 
-    /// Passes on why there is no more; what is not about this watcher alone ends the stream.
+    /// Reports why the watch ended. A cancellation affects only this watcher; any other failure
+    /// terminates the client's stream.
     async fn send_error(self, error: SubscribeError) {
         let last = match error {
             SubscribeError::Rejected(mut response) => {

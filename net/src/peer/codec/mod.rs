@@ -1,18 +1,19 @@
-//! The frames of the two streams between members.
+//! Encoder and incremental decoder for the two rafthttp stream formats.
 //!
 //! ```text
-//! message   u64be size | Message                                          heartbeat = a Message of type 8, from = to = 0
+//! message   u64be size | Message          heartbeat = a Message of type 8, from = to = 0
 //!
-//! msgapp    00                                                            heartbeat
-//!           01 | u64be n | n x (u64be size | Entry) | u64be commit        the append that follows the last one
-//!           02 | u64be size | Message                                     any append
+//! msgapp    00                                                       heartbeat
+//!           01 | u64be n | n x (u64be size | Entry) | u64be commit   delta: follows last append
+//!           02 | u64be size | Message                                full: any append
 //! ```
 //!
-//! Both ends of a msgapp stream remember the term and the last index that went over it, which is what kind 01 leaves
-//! out. This side writes only kind 02: it is always right, and a frame that an etcd cannot decode ends that etcd.
+//! A delta frame omits the term and the previous index, which both ends remember from the last
+//! append on the stream. The encoder writes only full frames: they are always valid, and etcd exits
+//! on a frame that it cannot decode.
 //!
-//! Decoders work on a buffer that grows as bytes arrive. A length that a frame claims reserves nothing beyond
-//! [`BUFFER_STEP_BYTES`], and no input panics.
+//! The decoder works on a buffer that grows as bytes arrive. It reserves at most
+//! [`BUFFER_STEP_BYTES`] for a declared frame length, and never panics on any input.
 
 use bytes::{Buf, BufMut, BytesMut};
 use prost::Message as _;
@@ -27,26 +28,27 @@ const KIND_HEARTBEAT: u8 = 0;
 const KIND_DELTA: u8 = 1;
 const KIND_FULL: u8 = 2;
 
-/// Width of every length and number in a frame.
+/// Size of every length and integer field in a frame.
 const U64_BYTES: usize = 8;
 
-/// etcd puts at most 1 MiB of entries into an append; an entry has at least four bytes.
+/// Maximum number of entries in a delta frame. etcd sends at most 1 MiB of entries per append, and
+/// an entry has at least four bytes.
 const DELTA_ENTRIES_MAX: u64 = 1 << 20;
 
-/// Which of the two streams.
+/// The kind of a rafthttp stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Stream {
-    /// Appends only.
+    /// Carries only `MsgApp` (append) messages.
     MsgApp,
-    /// Everything else, and appends while the other stream is down.
+    /// Carries all other messages, and appends while the msgapp stream is down.
     Message,
 }
 
 impl Stream {
-    /// Both.
+    /// Both stream kinds.
     pub const ALL: [Self; 2] = [Self::MsgApp, Self::Message];
 
-    /// Its name in paths and logs.
+    /// Returns the stream's name in URL paths and logs.
     pub fn name(self) -> &'static str {
         match self {
             Self::MsgApp => "msgapp",
@@ -54,7 +56,7 @@ impl Stream {
         }
     }
 
-    /// Appends one message.
+    /// Appends the frame for `message` to `out`.
     pub fn encode(self, message: &Message, out: &mut BytesMut) {
         let size = message.encoded_len();
         out.reserve(1 + U64_BYTES + size);
@@ -65,7 +67,7 @@ impl Stream {
         message.encode_raw(out);
     }
 
-    /// Appends the frame that keeps an idle stream alive.
+    /// Appends a heartbeat frame, which keeps an idle stream alive.
     pub fn encode_heartbeat(self, out: &mut BytesMut) {
         match self {
             Self::MsgApp => out.put_u8(KIND_HEARTBEAT),
@@ -80,63 +82,63 @@ impl Stream {
     }
 }
 
-/// Why a stream cannot go on. The connection is dropped; nothing else happens.
+/// Error from decoding a stream. Its only effect is that the connection is closed.
 #[derive(Debug, Error)]
 pub enum DecodeError {
-    /// A frame claims more than [`MESSAGE_BYTES_MAX`].
+    /// A frame's size exceeds [`MESSAGE_BYTES_MAX`].
     #[error("a frame of {0} bytes exceeds the limit")]
     TooLarge(u64),
-    /// A delta frame claims more than any etcd would send.
+    /// A delta frame declares more entries than etcd would ever send.
     #[error("a frame of {0} entries exceeds the limit")]
     TooManyEntries(u64),
-    /// Not a kind of msgapp frame.
+    /// A msgapp frame starts with an unknown type byte.
     #[error("unknown frame type {0} in the msgapp stream")]
     UnknownKind(u8),
-    /// A delta before any full frame.
+    /// A delta frame arrived before the first full frame.
     #[error("received a delta frame before the first full frame")]
     DeltaFirst,
-    /// Indexes past the end of numbers.
+    /// A delta frame's entry indexes overflow `u64`.
     #[error("the index of an entry overflows")]
     IndexOverflow,
-    /// Something other than an append in the msgapp stream.
+    /// The msgapp stream contains a message other than `MsgApp`.
     #[error("unexpected message type {0} in the msgapp stream")]
     NotAnAppend(i32),
-    /// Not protobuf.
+    /// A frame's payload is not valid protobuf.
     #[error("cannot unmarshal the message: {0}")]
     Protobuf(#[from] ReadError),
 }
 
-/// Turns the bytes of one stream into messages.
+/// Incremental decoder that turns the bytes of one stream into Raft messages.
 #[derive(Debug)]
 pub struct Decoder {
     stream: Stream,
-    /// This member, which a delta frame does not name.
+    /// This member's ID, used as the recipient of delta frames, which omit it.
     local: MemberId,
-    /// The writer of the stream, likewise.
+    /// The peer's ID, used as the sender of delta frames, which omit it.
     remote: MemberId,
-    /// What the last full frame set; nothing before it.
+    /// Log position after the last append. `None` until the first full frame.
     last: Option<LogPosition>,
-    /// A delta frame that has not arrived whole.
+    /// The delta frame that is being decoded, if it is incomplete.
     delta: Option<PartialDelta>,
 }
 
-/// Where the log stood after the last append of a msgapp stream.
+/// The term and last index of the latest append on a msgapp stream.
 #[derive(Clone, Copy, Debug)]
 struct LogPosition {
     term: u64,
     index: u64,
 }
 
-/// A delta frame under way.
+/// A partially decoded delta frame.
 #[derive(Debug)]
 struct PartialDelta {
     entries: Vec<Entry>,
     entries_left: u64,
-    /// Encoded bytes so far, against the limit.
+    /// Encoded size of the entries so far, checked against `MESSAGE_BYTES_MAX`.
     bytes: u64,
 }
 
-/// What one step of decoding gives.
+/// The result of one decoding step.
 #[expect(
     clippy::large_enum_variant,
     reason = "a message is moved once, and it is the usual case"
@@ -144,13 +146,13 @@ struct PartialDelta {
 enum Step {
     /// More bytes are needed.
     Incomplete,
-    /// A heartbeat, or a part of a frame.
+    /// A heartbeat or part of a frame was consumed, without producing a message.
     Continue,
     Message(Message),
 }
 
 impl Decoder {
-    /// A decoder for a fresh stream from `remote` to `local`.
+    /// Creates a decoder for a new stream from `remote` to `local`.
     pub fn new(stream: Stream, local: MemberId, remote: MemberId) -> Self {
         Self {
             stream,
@@ -161,7 +163,8 @@ impl Decoder {
         }
     }
 
-    /// Takes everything complete out of `buffer` and appends the messages to `out`, heartbeats of the link left out.
+    /// Consumes all complete frames in `buffer` and appends their messages to `out`. Stream
+    /// heartbeats are skipped.
     pub fn decode(
         &mut self,
         buffer: &mut BytesMut,
@@ -232,7 +235,7 @@ impl Decoder {
         Ok(Step::Message(message))
     }
 
-    /// Takes one more entry, or the commit index that ends the frame.
+    /// Decodes the next entry of a delta frame, or the commit index that ends the frame.
     fn step_delta(
         &mut self,
         mut delta: PartialDelta,
@@ -293,15 +296,16 @@ fn step_message(buffer: &mut BytesMut) -> Result<Step, DecodeError> {
     })
 }
 
-/// The number at `offset`, if it has arrived.
+/// Returns the big-endian `u64` at `offset`, or `None` if the buffer is too short.
 fn peek_u64(buffer: &BytesMut, offset: usize) -> Option<u64> {
     let bytes = buffer.get(offset..offset + U64_BYTES)?;
     Some(u64::from_be_bytes(
-        bytes.try_into().expect("eight bytes were taken"),
+        bytes.try_into().expect("the slice has eight bytes"),
     ))
 }
 
-/// Takes `offset` bytes, a length and as many bytes as it says, if all have arrived; returns the last part.
+/// Consumes `offset` bytes, a length prefix and the payload, and returns the payload. Consumes
+/// nothing and returns `None` if the payload is incomplete.
 fn take_length_prefixed(
     buffer: &mut BytesMut,
     offset: usize,

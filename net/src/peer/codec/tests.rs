@@ -1,4 +1,4 @@
-//! Vectors recorded from etcd, round trips, and bytes that no writer would send.
+//! Stream codec tests: vectors recorded from etcd, round trips and malformed input.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -15,11 +15,11 @@ fn unhex(text: &str) -> Vec<u8> {
         .collect();
     digits
         .chunks(2)
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).expect("ascii"), 16).expect("hex"))
+        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap())
         .collect()
 }
 
-/// Feeds `bytes` in pieces of `step` bytes.
+/// Decodes `bytes`, feeding the decoder `step` bytes at a time.
 fn decode(stream: Stream, bytes: &[u8], step: usize) -> Result<Vec<Message>, DecodeError> {
     let mut decoder = Decoder::new(stream, LOCAL, REMOTE);
     let (mut buffer, mut out) = (BytesMut::new(), Vec::new());
@@ -58,16 +58,12 @@ fn heartbeats_match_etcd_and_are_skipped() {
     let mut out = BytesMut::new();
     Stream::Message.encode_heartbeat(&mut out);
     assert_eq!(out.as_ref(), unhex("0000000000000002 0808"));
-    assert!(decode(Stream::Message, &out, 1).expect("valid").is_empty());
+    assert!(decode(Stream::Message, &out, 1).unwrap().is_empty());
 
     let mut out = BytesMut::new();
     Stream::MsgApp.encode_heartbeat(&mut out);
     assert_eq!(out.as_ref(), [0]);
-    assert!(
-        decode(Stream::MsgApp, &[0, 0, 0], 2)
-            .expect("valid")
-            .is_empty()
-    );
+    assert!(decode(Stream::MsgApp, &[0, 0, 0], 2).unwrap().is_empty());
 }
 
 #[test]
@@ -76,8 +72,8 @@ fn etcd_delta_frame_decodes_after_full_frame() {
     let delta = "01 0000000000000001 0000000000000007 10021807220159 0000000000000006";
     let bytes = unhex(&format!("{full}{delta}"));
     for step in 1..bytes.len() {
-        let messages = decode(Stream::MsgApp, &bytes, step).expect("valid");
-        assert_eq!(messages.len(), 2, "in pieces of {step}");
+        let messages = decode(Stream::MsgApp, &bytes, step).unwrap();
+        assert_eq!(messages.len(), 2, "chunk size {step}");
         let first = Message {
             to: 2,
             from: 1,
@@ -93,7 +89,7 @@ fn an_empty_delta_is_an_append_without_entries() {
     let mut bytes = BytesMut::new();
     Stream::MsgApp.encode(&append(4, 3, 9, 1, Vec::new()), &mut bytes);
     bytes.extend_from_slice(&unhex("01 0000000000000000 0000000000000009"));
-    let messages = decode(Stream::MsgApp, &bytes, 3).expect("valid");
+    let messages = decode(Stream::MsgApp, &bytes, 3).unwrap();
     assert_eq!(messages[1], append(4, 4, 9, 9, Vec::new()));
 }
 
@@ -118,7 +114,7 @@ fn malformed_frames_are_rejected() {
             Stream::MsgApp,
             "02 0000000000000002 0803 01 0000000000000001 ffffffffffffffff",
         ),
-        // The largest index, then one more.
+        // An append at index `u64::MAX`, followed by a delta that overflows it.
         (
             Stream::MsgApp,
             "02 000000000000000d 080330ffffffffffffffffff01 01 0000000000000001 0000000000000000 0000000000000000",
@@ -133,9 +129,7 @@ fn malformed_frames_are_rejected() {
 fn declared_length_reserves_bounded_memory() {
     let mut decoder = Decoder::new(Stream::Message, LOCAL, REMOTE);
     let mut buffer = BytesMut::from(&MESSAGE_BYTES_MAX.to_be_bytes()[..]);
-    decoder
-        .decode(&mut buffer, &mut Vec::new())
-        .expect("starved, not wrong");
+    decoder.decode(&mut buffer, &mut Vec::new()).unwrap();
     assert!(
         buffer.capacity() <= 2 * BUFFER_STEP_BYTES,
         "{} reserved",
@@ -186,7 +180,7 @@ fn check_round_trip(stream: Stream, messages: &[Message], step: usize) {
         stream.encode(message, &mut bytes);
         stream.encode_heartbeat(&mut bytes);
     }
-    assert_eq!(decode(stream, &bytes, step).expect("own frames"), messages);
+    assert_eq!(decode(stream, &bytes, step).unwrap(), messages);
 }
 
 proptest! {
@@ -208,7 +202,7 @@ proptest! {
     fn arbitrary_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), step in 1..50usize, kind in 0..3u8) {
         let _ = decode(Stream::Message, &bytes, step);
         let _ = decode(Stream::MsgApp, &bytes, step);
-        // With a believable start.
+        // Start with a valid frame, so that the random bytes reach deeper into the decoder.
         let mut framed = vec![2, 0, 0, 0, 0, 0, 0, 0, 2, 8, 3, kind, 0, 0, 0, 0, 0, 0, 0];
         framed.extend_from_slice(&bytes);
         let _ = decode(Stream::MsgApp, &framed, step);

@@ -1,4 +1,4 @@
-//! Lease calls that a follower forwards to the leader.
+//! Handlers for the lease requests that followers forward to the leader.
 
 use std::future::Future;
 
@@ -82,7 +82,7 @@ impl<N: LocalNode> Service<N> {
             .node
             .lease_time_to_live(LeaseId(request.id), request.keys);
         let mut response = within_apply_timeout(future).await?;
-        // The member that forwarded the question fills in its own; an etcd expects the message to be there.
+        // The forwarding member fills in its own header, but etcd requires the field to be present.
         response.header = Some(pb::ResponseHeader::default());
         Ok(leasepb::LeaseInternalResponse {
             lease_time_to_live_response: Some(response),
@@ -91,7 +91,7 @@ impl<N: LocalNode> Service<N> {
     }
 }
 
-/// Why a lease call gets no answer.
+/// Error from handling a forwarded lease request.
 enum LeaseError {
     Malformed,
     Timeout,

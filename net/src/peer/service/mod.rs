@@ -1,17 +1,17 @@
-//! The peer port: what other members ask of this one.
+//! HTTP server for the peer port, which serves requests from other members.
 //!
 //! ```text
-//! POST /raft                    one message                                 204
-//! GET  /raft/stream/LANE/ID     the messages for member ID, as they come    200, a body without end
-//! POST /raft/snapshot           a message and an image                      204 when it is stored
-//! GET  /raft/probing            whether the member is there
+//! POST /raft                    one Raft message                 204
+//! GET  /raft/stream/KIND/ID     the messages for member ID       200, with an unbounded body
+//! POST /raft/snapshot           a Raft message and a snapshot    204 once it is stored
+//! GET  /raft/probing            health probe
 //! GET  /members  /version  /downgrade/enabled  /members/hashkv
 //! POST /leases  /leases/internal  /members/promote/ID
 //! ```
 //!
-//! Statuses and texts are etcd's, since an etcd on the other side acts on them: 403 and 410 end the peer's process, and
-//! are given to removed members only, or for a message that was meant for another member. What comes from outside
-//! reaches the member as [`PeerEvent`]s or through [`LocalNode`]; nothing else is decided here.
+//! Status codes and error messages match etcd's, because etcd peers act on them. 403 and 410 make
+//! the peer exit, so they are returned only to removed members or for a misaddressed message. The
+//! service only validates requests and passes them on, as [`PeerEvent`]s or through [`LocalNode`].
 
 mod leases;
 mod queries;
@@ -48,28 +48,30 @@ use super::transport::Transport;
 use crate::half_close::HalfClose;
 use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 
-/// What the peer port needs to know of the member behind it.
+/// The operations of the local member that the peer service depends on.
 pub trait LocalNode: Send + Sync + 'static {
-    /// Whether this id has been a member and was removed.
+    /// Returns whether `member` was removed from the cluster.
     fn is_removed(&self, member: MemberId) -> bool;
 
-    /// All members, as this one knows them.
+    /// Returns this member's view of the member list.
     fn members(&self) -> Vec<pb::Member>;
 
-    /// What this member runs.
+    /// Returns this member's server, cluster and storage versions.
     fn versions(&self) -> Versions;
 
-    /// Renews a lease, on the leader, once it has applied what was committed when the call came; the TTL in seconds.
+    /// Renews a lease on the leader and returns its TTL in seconds. First waits until all entries
+    /// committed before the call have been applied.
     fn lease_renew(&self, id: LeaseId) -> impl Future<Output = Result<i64, RequestError>> + Send;
 
-    /// The remaining time of a lease and, if `keys`, its keys; likewise.
+    /// Returns the remaining TTL of a lease, and its attached keys if `keys` is set. First waits
+    /// until all entries committed before the call have been applied.
     fn lease_time_to_live(
         &self,
         id: LeaseId,
         keys: bool,
     ) -> impl Future<Output = Result<pb::LeaseTimeToLiveResponse, RequestError>> + Send;
 
-    /// Stores a snapshot and gives it to the member; how many bytes it had.
+    /// Stores an incoming snapshot and passes it to the member. Returns its size in bytes.
     fn receive_snapshot<B>(
         &self,
         message: Message,
@@ -79,27 +81,29 @@ pub trait LocalNode: Send + Sync + 'static {
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: std::fmt::Display;
 
-    /// Promotes a learner, on the leader, for the caller of this token; the members after it.
+    /// Promotes a learner on the leader, on behalf of the user that `token` identifies. Returns the
+    /// updated member list.
     fn promote(
         &self,
         learner: MemberId,
         token: Option<HeaderValue>,
     ) -> impl Future<Output = Result<Vec<pb::Member>, RequestError>> + Send;
 
-    /// The hash of the store at a revision, zero being the current one; only the header's revision is used.
+    /// Returns the hash of the store at `revision`, where zero means the current revision. Of the
+    /// response header, only the revision is used.
     fn hash_kv(
         &self,
         revision: Revision,
     ) -> impl Future<Output = Result<pb::HashKvResponse, RequestError>> + Send;
 
-    /// Whether the cluster is in a downgrade, after a linearizable read.
+    /// Performs a linearizable read and returns whether a cluster downgrade is in progress.
     fn downgrade_enabled(&self) -> impl Future<Output = Result<bool, RequestError>> + Send;
 }
 
-/// The body of an answer: whole, or a stream.
+/// The body of a peer response: either a complete buffer or a message stream.
 pub type PeerBody = Either<Full<Bytes>, SendQueueBody>;
 
-/// Answers the peer port's requests.
+/// Serves the HTTP requests on the peer port.
 #[derive(Debug)]
 pub struct Service<N> {
     transport: Arc<Transport>,
@@ -108,7 +112,8 @@ pub struct Service<N> {
 }
 
 impl<N: LocalNode> Service<N> {
-    /// The service for this member's links.
+    /// Creates a service that delivers Raft messages through `transport` and other requests to
+    /// `node`.
     pub fn new(transport: Arc<Transport>, node: Arc<N>) -> Self {
         Self {
             transport,
@@ -126,7 +131,7 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// Accepts connections until `stop` is ready; then all connections end.
+    /// Serves plaintext connections until `stop` completes, then closes them all.
     pub async fn serve(
         self: Arc<Self>,
         listener: impl Into<Listener>,
@@ -135,7 +140,7 @@ impl<N: LocalNode> Service<N> {
         self.accept_loop(listener.into(), None, stop).await;
     }
 
-    /// As [`Service::serve`], with TLS.
+    /// Like [`Service::serve`], but with TLS.
     pub async fn serve_tls(
         self: Arc<Self>,
         listener: impl Into<Listener>,
@@ -175,7 +180,7 @@ impl<N: LocalNode> Service<N> {
                         .await
                         .map(|secured| Connection::secured(secured, write_timeout)),
                 };
-                // A handshake that failed was logged where its rules are known.
+                // `PeerTls::accept` has already logged a failed handshake.
                 if let Ok(connection) = connection {
                     service.serve_connection(connection).await;
                 }
@@ -184,7 +189,7 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// Serves one connection until it ends.
+    /// Serves one connection until it closes.
     pub async fn serve_connection(self: Arc<Self>, connection: Connection) {
         let half_close = HalfClose::default();
         let handler = service_fn(|request| {
@@ -204,7 +209,7 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// Answers one request.
+    /// Routes one request to its handler and returns the response.
     pub async fn handle<B>(&self, request: Request<B>) -> Response<PeerBody>
     where
         B: Body<Data = Bytes> + Send + Unpin,
@@ -232,7 +237,7 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// Adds the id of the cluster.
+    /// Adds the cluster ID header to `response`.
     fn with_cluster_id(&self, mut response: Response<PeerBody>) -> Response<PeerBody> {
         response
             .headers_mut()

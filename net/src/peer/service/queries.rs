@@ -1,4 +1,5 @@
-//! What another member may ask: members, versions, hashes, whether a downgrade runs; and the promotion of a learner.
+//! Handlers for peer queries (members, versions, hashes, downgrade status) and for learner
+//! promotion.
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
@@ -28,7 +29,7 @@ impl<N: LocalNode> Service<N> {
         full_response(
             StatusCode::OK,
             JSON,
-            serde_json::to_vec(&self.node.versions()).expect("strings"),
+            serde_json::to_vec(&self.node.versions()).expect("versions always serialize"),
         )
     }
 

@@ -1,4 +1,4 @@
-//! What serves consensus: messages, snapshots and the long streams, and the checks that they pass first.
+//! Handlers for Raft traffic (single messages, snapshots and streams), and its validation.
 
 use bytes::Bytes;
 use http::request::Parts;
@@ -54,7 +54,7 @@ impl<N: LocalNode> Service<N> {
             return refusal;
         }
         if message.r#type == i32::from(MessageType::MsgSnap) {
-            // Its image does not come this way; an envelope alone must not reach the member.
+            // A snapshot message sent here has no snapshot data, so it must not reach the node.
             return self.with_cluster_id(error_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "error processing raft message",
@@ -133,7 +133,7 @@ impl<N: LocalNode> Service<N> {
             warn!(peer = %format_args!("{:x}", from.0), "rejected stream from removed member");
             return error_response(StatusCode::GONE, "removed member");
         }
-        // Before a lane is attached, which would cut the one that is in use.
+        // Check the recipient before attaching, because attaching closes the stream that is in use.
         let own = self.transport.identity().member.0;
         let recipient = parts.headers.get(&X_RAFT_TO);
         let is_recipient = recipient.is_some_and(|to| to == format!("{own:x}").as_str());
@@ -162,7 +162,8 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// No other process is this member, and every other member is one process.
+    /// Logs an error if the sender uses this member's ID, or shares its own member ID with another
+    /// process.
     fn check_duplicate(&self, from: MemberId, parts: &Parts) {
         let own = self.transport.identity();
         if from == own.member {
@@ -173,13 +174,14 @@ impl<N: LocalNode> Service<N> {
             );
         }
         let process = parts.headers.get(&X_PROCESS);
-        // etcd's members do not say which process they are.
+        // etcd members do not send a process ID.
         if let Some(process) = process.and_then(|process| process.to_str().ok()) {
             self.transport.check_duplicate(from, process);
         }
     }
 
-    /// The checks that every request for raft passes first.
+    /// Validates the method, version and cluster ID of a Raft request. Returns the error response
+    /// if the request is rejected.
     fn reject_invalid_peer(&self, method: &Method, parts: &Parts) -> Option<Response<PeerBody>> {
         if let Some(refusal) = require_method(method, parts) {
             return Some(refusal);
@@ -208,7 +210,8 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// The checks that every message of raft passes before it reaches the member.
+    /// Returns a 403 response if `message` comes from a removed member or is addressed to another
+    /// member.
     fn reject_invalid_message(&self, message: &Message) -> Option<Response<PeerBody>> {
         let reason = if self.node.is_removed(MemberId(message.from)) {
             "cannot process message from removed member"

@@ -1,4 +1,4 @@
-//! Answers in the forms that Go's HTTP server and etcd's handlers write.
+//! Builds HTTP responses in the formats of Go's HTTP server and etcd's handlers.
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -9,7 +9,7 @@ use http_body_util::{Either, Full};
 use super::PeerBody;
 use crate::peer::client::JSON;
 
-/// The refusal of every method but one.
+/// Returns a 405 response if the request does not use `method`.
 pub(super) fn require_method(method: &Method, parts: &Parts) -> Option<Response<PeerBody>> {
     if parts.method == method {
         return None;
@@ -17,12 +17,12 @@ pub(super) fn require_method(method: &Method, parts: &Parts) -> Option<Response<
     let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(
         ALLOW,
-        HeaderValue::from_str(method.as_str()).expect("a method is a token"),
+        HeaderValue::from_str(method.as_str()).expect("a method name is a valid header value"),
     );
     Some(response)
 }
 
-/// An error as Go's `http.Error` writes it.
+/// Returns a plain-text error response in the format of Go's `http.Error`.
 pub(super) fn error_response(status: StatusCode, message: &str) -> Response<PeerBody> {
     let mut response = full_response(
         status,
@@ -35,7 +35,7 @@ pub(super) fn error_response(status: StatusCode, message: &str) -> Response<Peer
     response
 }
 
-/// A refusal as etcd's HTTP errors are written: the message in JSON.
+/// Returns a 403 response in etcd's JSON error format.
 pub(super) fn forbidden(message: &str) -> Response<PeerBody> {
     full_response(
         StatusCode::FORBIDDEN,
@@ -46,14 +46,14 @@ pub(super) fn forbidden(message: &str) -> Response<PeerBody> {
     )
 }
 
-/// An answer without a body.
+/// Returns a response without a body.
 pub(super) fn empty_response(status: StatusCode) -> Response<PeerBody> {
     let mut response = Response::new(Either::Left(Full::default()));
     *response.status_mut() = status;
     response
 }
 
-/// An answer with this body.
+/// Returns a response with the given content type and body.
 pub(super) fn full_response(
     status: StatusCode,
     content_type: &'static str,

@@ -1,6 +1,7 @@
-//! What madsim's tokio lacks: sockets that can be full, half closed, silent or reset, sets of tasks, hyper's timer.
+//! Runtime features that madsim-tokio lacks: realistic TCP sockets, `JoinSet` and hyper's timer.
 //!
-//! Only built with `--cfg madsim`. Time, tasks, links and their delays are madsim's.
+//! The sockets model backpressure, half-close, black holes and resets. This module is built only
+//! with `--cfg madsim`. madsim itself provides time, tasks, network links and latency.
 
 mod net;
 mod tasks;
@@ -15,11 +16,11 @@ pub use self::net::{
 };
 pub use self::tasks::JoinSet;
 
-/// The time was over.
+/// Error returned by [`timeout_at`] when the deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed;
 
-/// The future's output, unless `deadline` comes first.
+/// Awaits `future`, or fails if `deadline` passes first.
 pub async fn timeout_at<F: Future>(deadline: Instant, future: F) -> Result<F::Output, Elapsed> {
     let left = deadline.saturating_duration_since(Instant::now());
     tokio::time::timeout(left, future)
@@ -27,12 +28,12 @@ pub async fn timeout_at<F: Future>(deadline: Instant, future: F) -> Result<F::Ou
         .map_err(|_| Elapsed)
 }
 
-/// Runs hyper's futures as tasks.
+/// hyper executor that spawns futures as madsim tasks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Executor;
 
 impl Executor {
-    /// The one there is.
+    /// Creates an executor.
     pub fn new() -> Self {
         Self
     }
@@ -48,12 +49,12 @@ where
     }
 }
 
-/// hyper's timer on simulated time.
+/// hyper timer that uses simulated time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timer;
 
 impl Timer {
-    /// The one there is.
+    /// Creates a timer.
     pub fn new() -> Self {
         Self
     }

@@ -1,18 +1,19 @@
-//! TCP over madsim's streams.
+//! Simulated TCP sockets with fault injection, built on madsim's streams.
 //!
-//! madsim carries the bytes: order, delay and clogged links are its own. Added here is what a kernel does besides:
+//! madsim delivers the bytes and models ordering, latency and clogged links. This module adds the
+//! following kernel behavior:
 //!
 //! ```text
-//!   full       a sender whose peer does not read has to wait
-//!   pieces     a read or a write may take less than it could
-//!   fin        one direction ends, the other goes on
-//!   silent     the other machine is gone without a word: nothing arrives, what is sent is lost
-//!   reset      both ends fail at once, what was on its way is lost
+//!   backpressure   a sender blocks if its peer does not read
+//!   short I/O      a read or write may transfer fewer bytes than it could
+//!   half-close     one direction ends while the other stays open
+//!   silence        a black hole: nothing arrives, and sent bytes are lost
+//!   reset          both ends fail immediately, and bytes in flight are lost
 //! ```
 //!
-//! A link is known by the addresses of its two ends; both ends find it in a table of this thread, which is the whole
-//! simulated world. Faults come from outside through [`reset`] and [`silence`]; everything that is sent and received is
-//! shown to one observer.
+//! A link (one TCP connection) is identified by the addresses of its two ends. Links are kept in a
+//! thread-local table, because the whole simulation runs on one thread. Tests inject faults with
+//! [`reset`] and [`silence`], and one observer sees all traffic.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,14 +29,15 @@ use futures_util::future::poll_fn;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::ToSocketAddrs;
 
-/// Bytes on their way in one direction; more have to wait. About what a kernel buffers.
+/// Maximum bytes in flight in one direction before the sender blocks. Roughly the size of a kernel
+/// socket buffer.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 
-/// A sender that had to wait goes on once so little is on its way, as in a kernel: madsim gives one write a millisecond,
-/// so that one byte for each byte that was read would take for ever.
+/// Low watermark at which a blocked sender resumes, as in a kernel. A write takes a millisecond
+/// under madsim, so resuming after every byte read would be extremely slow.
 const IN_FLIGHT_LOW: usize = IN_FLIGHT_MAX / 2;
 
-/// Bytes taken from madsim at once.
+/// Size of one read from the underlying madsim stream.
 const READ_BYTES: usize = 16 * 1024;
 
 thread_local! {
@@ -44,50 +46,51 @@ thread_local! {
 
 #[derive(Default)]
 struct World {
-    /// By the address of the end that connected and of the end that accepted.
+    /// All links, keyed by client address and server address.
     links: BTreeMap<(SocketAddr, SocketAddr), Weak<Link>>,
     observer: Option<Box<dyn Events>>,
 }
 
-/// Something that happened on a link.
+/// An event at one end of a simulated connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
-    /// The end where it happened.
+    /// Address of the socket at which the event occurred.
     pub local: SocketAddr,
-    /// The other end.
+    /// Address of the remote socket.
     pub peer: SocketAddr,
-    /// What it was.
+    /// The kind of event.
     pub end: End<'a>,
 }
 
-/// What happened at one end of a link.
+/// The kind of event that occurred at one end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// It was opened.
+    /// The socket was opened.
     Opened,
-    /// It took bytes to send.
+    /// The application wrote these bytes.
     Sent(&'a [u8]),
-    /// It gave bytes that had arrived.
+    /// The application read these bytes.
     Received(&'a [u8]),
-    /// It was dropped.
+    /// The socket was dropped.
     Closed,
 }
 
-/// Sees everything that is sent, and says how much of it goes at once.
+/// Observer of all simulated traffic. It also chooses the size of each read and write.
 pub trait Events {
-    /// Called for everything that happens at an end.
+    /// Handles one socket event.
     fn on(&mut self, event: Observed<'_>);
 
-    /// How many of `bytes` bytes one read or write moves; at least one.
+    /// Returns how many of the `bytes` available bytes one read or write transfers. Must be at
+    /// least one.
     fn piece(&mut self, bytes: usize) -> usize;
 }
 
-/// Has an observer see everything from now on.
+/// Installs the observer for all later socket events.
 pub fn observe(observer: Box<dyn Events>) {
     WORLD.with_borrow_mut(|world| world.observer = Some(observer));
 }
 
-/// The links that are open, by the end that connected and the end that accepted.
+/// Returns the client and server address of every open connection.
 pub fn links() -> Vec<(SocketAddr, SocketAddr)> {
     open_links(|_, _| true)
         .into_iter()
@@ -95,18 +98,19 @@ pub fn links() -> Vec<(SocketAddr, SocketAddr)> {
         .collect()
 }
 
-/// Resets the links between ends that `chosen` chooses: called with the end that connected and the one that accepted.
-/// Gives their number.
+/// Resets the connections for which `selected(client, server)` is true, and returns their number.
 pub fn reset(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
     set_condition(selected, Condition::Reset)
 }
 
-/// Lets links go silent: nothing arrives any more, not even an end.
+/// Turns the connections for which `selected(client, server)` is true into black holes: nothing
+/// more arrives, not even EOF. Returns their number.
 pub fn silence(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
     set_condition(selected, Condition::Abandoned)
 }
 
-/// Resets the links that are silent, as a system does that has sent in vain for too long. Gives their number.
+/// Resets all silenced connections, as a kernel does after its retransmission timeout. Returns
+/// their number.
 pub fn give_up_silent() -> usize {
     let silent = open_links(|_, _| true)
         .into_iter()
@@ -128,7 +132,7 @@ fn set_condition(selected: impl Fn(SocketAddr, SocketAddr) -> bool, condition: C
     links.len()
 }
 
-/// Open links, in the order of their addresses.
+/// Returns the open links that match `selected`, ordered by address.
 fn open_links(
     selected: impl Fn(SocketAddr, SocketAddr) -> bool,
 ) -> Vec<((SocketAddr, SocketAddr), Arc<Link>)> {
@@ -145,7 +149,7 @@ fn open_links(
 }
 
 fn notify_observer(local: SocketAddr, peer: SocketAddr, end: End<'_>) {
-    // A stream may be dropped while its thread ends.
+    // A stream may be dropped during thread exit, after the thread-local was destroyed.
     let _ = WORLD.try_with(|world| {
         if let Some(observer) = &mut world.borrow_mut().observer {
             observer.on(Observed { local, peer, end });
@@ -153,7 +157,7 @@ fn notify_observer(local: SocketAddr, peer: SocketAddr, end: End<'_>) {
     });
 }
 
-/// How much of `bytes` moves at once.
+/// Returns how many of `bytes` one read or write transfers, as chosen by the observer.
 fn piece(bytes: usize) -> usize {
     WORLD.with_borrow_mut(|world| match &mut world.observer {
         Some(observer) if bytes > 1 => observer.piece(bytes).clamp(1, bytes),
@@ -161,7 +165,7 @@ fn piece(bytes: usize) -> usize {
     })
 }
 
-/// What both ends of a connection share.
+/// State shared by both ends of a connection.
 #[derive(Debug, Default)]
 struct Link {
     state: Mutex<LinkState>,
@@ -170,17 +174,17 @@ struct Link {
 #[derive(Debug, Default)]
 struct LinkState {
     condition: Condition,
-    /// By sender: the end that connected, then the one that accepted.
+    /// Indexed by sender: 0 for the client, 1 for the server.
     directions: [Direction; 2],
 }
 
 #[derive(Debug, Default)]
 struct Direction {
-    /// Sent and not yet given to the reader.
+    /// Bytes sent but not yet read.
     in_flight: usize,
-    /// No more will be sent.
+    /// Whether the sender has shut down this direction.
     finished: bool,
-    /// The sender has to wait until less is in flight.
+    /// Whether the sender is blocked until `in_flight` falls to the low watermark.
     full: bool,
     sender: Option<Waker>,
     reader: Option<Waker>,
@@ -216,12 +220,12 @@ impl LinkState {
     }
 }
 
-/// One end of a connection.
+/// One end of a simulated TCP connection.
 pub struct TcpStream {
     local: SocketAddr,
     peer: SocketAddr,
     link: Arc<Link>,
-    /// The direction that this end sends in.
+    /// Index of the direction in which this end sends.
     side: usize,
     inner: Mutex<Inner>,
 }
@@ -229,7 +233,7 @@ pub struct TcpStream {
 struct Inner {
     stream: tokio::net::TcpStream,
     received: BytesMut,
-    /// The other end was dropped and everything before has arrived.
+    /// Whether the underlying stream has reached EOF because the remote end was dropped.
     ended: bool,
 }
 
@@ -266,22 +270,22 @@ impl TcpStream {
         }
     }
 
-    /// Every write is sent at once anyway.
+    /// Only checks for a reset, because simulated writes are never delayed for coalescing.
     pub fn set_nodelay(&self, _: bool) -> io::Result<()> {
         self.link.lock().check()
     }
 
-    /// This end.
+    /// Returns the local address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.local)
     }
 
-    /// The other end.
+    /// Returns the remote address.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.peer)
     }
 
-    /// Ready when a read has something to say.
+    /// Polls for read readiness: data, EOF or an error.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         {
             let mut state = self.link.lock();
@@ -311,7 +315,7 @@ impl TcpStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads what has arrived; nothing is the end.
+    /// Reads available bytes without blocking. Returns 0 at EOF.
     pub fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
         let mut inner = self.lock();
         let mut state = self.link.lock();
@@ -343,7 +347,7 @@ impl TcpStream {
         Ok(length)
     }
 
-    /// Sends as much as there is room for.
+    /// Writes without blocking, at most as many bytes as the in-flight limit allows.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.is_empty() {
             return Ok(0);
@@ -361,7 +365,8 @@ impl TcpStream {
         }
         let capacity = IN_FLIGHT_MAX - direction.in_flight;
         let length_max = bytes.len().min(capacity);
-        // At least half: see `IN_FLIGHT_LOW`.
+        // Write at least half, because each write takes a simulated millisecond. See
+        // `IN_FLIGHT_LOW`.
         let length = piece(length_max).max(length_max.div_ceil(2));
         direction.in_flight += length;
         direction.full = direction.in_flight == IN_FLIGHT_MAX;
@@ -374,7 +379,7 @@ impl TcpStream {
         Ok(length)
     }
 
-    /// Waits for room to write.
+    /// Waits for write readiness.
     pub async fn writable(&self) -> io::Result<()> {
         poll_fn(|context| self.poll_writable(context)).await
     }
@@ -390,7 +395,7 @@ impl TcpStream {
         Poll::Pending
     }
 
-    /// Tells the other end that nothing more will come.
+    /// Shuts down the write half, so that the remote end reads EOF.
     pub fn shutdown_write(&self) -> io::Result<()> {
         let mut state = self.link.lock();
         state.check()?;
@@ -410,17 +415,17 @@ impl TcpStream {
 }
 
 impl Inner {
-    /// Hands bytes to madsim, which never has to wait.
+    /// Writes `bytes` to the madsim stream, which never blocks.
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut context = Context::from_waker(Waker::noop());
         let stream = Pin::new(&mut self.stream);
         let Poll::Ready(taken) = stream.poll_write(&mut context, bytes) else {
-            unreachable!("a simulated socket takes everything");
+            unreachable!("a madsim write never blocks");
         };
-        assert_eq!(taken?, bytes.len(), "a simulated socket takes everything");
+        assert_eq!(taken?, bytes.len(), "a madsim write is never short");
         match Pin::new(&mut self.stream).poll_flush(&mut context) {
             Poll::Ready(sent) => sent,
-            Poll::Pending => unreachable!("a simulated socket sends at once"),
+            Poll::Pending => unreachable!("a madsim flush never blocks"),
         }
     }
 }
@@ -502,7 +507,8 @@ impl fmt::Debug for TcpStream {
 impl Drop for TcpStream {
     fn drop(&mut self) {
         notify_observer(self.local, self.peer, End::Closed);
-        // A sender that waits for room finds out; what was sent before still arrives.
+        // Wake the remote sender if it is blocked, so that it notices the close. Bytes that were
+        // already sent still arrive.
         let sender = self.link.lock().directions[1 - self.side].sender.take();
         if let Some(sender) = sender {
             sender.wake();
@@ -510,33 +516,33 @@ impl Drop for TcpStream {
     }
 }
 
-/// Accepts connections.
+/// A simulated TCP listener.
 #[derive(Debug)]
 pub struct TcpListener {
     inner: tokio::net::TcpListener,
 }
 
 impl TcpListener {
-    /// Listens.
+    /// Binds a listener to `address`.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
         let inner = tokio::net::TcpListener::bind(address).await?;
         Ok(Self { inner })
     }
 
-    /// The next connection.
+    /// Accepts the next connection.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             let (stream, peer) = self.inner.accept().await?;
             let local = stream.local_addr()?;
             let link = WORLD.with_borrow(|world| world.links.get(&(peer, local)).cloned());
-            // Without a link the other end has gone already.
+            // If the link no longer exists, the client has already dropped the connection.
             if let Some(link) = link.and_then(|link| link.upgrade()) {
                 return Ok((TcpStream::new(stream, local, peer, link, 1), peer));
             }
         }
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
     }

@@ -1,4 +1,4 @@
-//! A set of tasks, as tokio has it.
+//! A minimal replacement for tokio's `JoinSet` under madsim.
 
 use std::future::Future;
 
@@ -6,7 +6,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::task::{JoinError, JoinHandle};
 
-/// Tasks that end with the set.
+/// A set of tasks that are aborted when the set is dropped.
 #[derive(Debug)]
 pub struct JoinSet<T> {
     tasks: FuturesUnordered<JoinHandle<T>>,
@@ -21,22 +21,22 @@ impl<T> Default for JoinSet<T> {
 }
 
 impl<T: Send + 'static> JoinSet<T> {
-    /// An empty one.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Starts a task.
+    /// Spawns a task in the set.
     pub fn spawn(&mut self, future: impl Future<Output = T> + Send + 'static) {
         self.tasks.push(tokio::task::spawn(future));
     }
 
-    /// Waits for a task that ends; none is left when there is no answer.
+    /// Waits for the next task to finish. Returns `None` if the set is empty.
     pub async fn join_next(&mut self) -> Option<Result<T, JoinError>> {
         self.tasks.next().await
     }
 
-    /// A task that has ended, if there is one.
+    /// Returns the result of a finished task, if any, without waiting.
     pub fn try_join_next(&mut self) -> Option<Result<T, JoinError>> {
         self.tasks.next().now_or_never().flatten()
     }

@@ -1,4 +1,4 @@
-//! The verifiers against verdicts recorded from Go's `crypto/tls` on the same certificates.
+//! Differential tests of the verifiers against verdicts recorded from Go's `crypto/tls`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::super::verify::{AccessRules, ClientVerifier, ServerVerifier};
 use super::super::x509::Roots;
 use super::*;
 
-/// 2030-01-01T00:00:00Z, the time at which Go verified.
+/// 2030-01-01T00:00:00Z, the verification time of the recorded verdicts.
 const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_893_456_000));
 
 /// Cases that Go accepts and Quorate rejects. `docs/reference/compatibility.md` lists them.
@@ -21,20 +21,20 @@ const STRICTER: [&str; 3] = [
     "RSA 1024 leaf key",
 ];
 
-/// The columns of each row of the table.
+/// Returns the rows of `go/verdicts.txt`, split into columns.
 fn rows() -> impl Iterator<Item = [&'static str; 6]> {
     let lines = include_str!("go/verdicts.txt").lines();
     lines.filter(|line| !line.starts_with('#')).map(|line| {
         let columns: Vec<_> = line.split(" | ").collect();
-        columns.try_into().expect("a row has six columns")
+        columns.try_into().unwrap()
     })
 }
 
 fn certificates(line_numbers: &str) -> Vec<CertificateDer<'static>> {
     let read = |number: &str| {
-        let number: usize = number.parse().expect("a line number");
+        let number: usize = number.parse().unwrap();
         let line = include_str!("go/certificates.txt").lines().nth(number - 1);
-        BASE64.decode(line.expect("the line exists")).unwrap()
+        BASE64.decode(line.unwrap()).unwrap()
     };
     line_numbers.split(' ').map(read).map(Into::into).collect()
 }
@@ -77,11 +77,12 @@ fn chains_are_accepted_exactly_when_go_accepts_them() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// The common name is the user name, and what `--peer-cert-allowed-cn` is compared with.
+/// The common name must decode correctly, because it is the user name and is matched against
+/// `--peer-cert-allowed-cn`.
 #[test]
 fn common_names_are_decoded_from_every_string_type() {
     for (wanted, name) in [("T61String subject", "jürg"), ("BMPString subject", "ab")] {
-        let [.., chain] = rows().find(|row| row[2] == wanted).expect("a case");
+        let [.., chain] = rows().find(|row| row[2] == wanted).unwrap();
         let certificate = PeerCertificate::parse(&certificates(chain)[0]).unwrap();
         assert_eq!(certificate.common_name, name);
     }
@@ -90,7 +91,7 @@ fn common_names_are_decoded_from_every_string_type() {
 #[test]
 fn the_search_for_a_path_is_bounded() {
     let row = rows().find(|row| row[2] == "intermediates that sign each other");
-    let [.., bundle, chain] = row.expect("a case");
+    let [.., bundle, chain] = row.unwrap();
     let chain = certificates(chain);
     let copies: Vec<_> = chain[1..].iter().cycle().take(200).cloned().collect();
     let provider = suites::provider(&TlsInfo::default()).unwrap();

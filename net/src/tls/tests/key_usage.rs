@@ -1,10 +1,10 @@
-//! What certificates are for.
+//! Tests for extended key usage, and for CA certificates used as leaf certificates.
 
 use rcgen::ExtendedKeyUsagePurpose as Purpose;
 
 use super::*;
 
-/// One that may sign others, as people's own often may.
+/// A leaf certificate with the CA flag set, which is common in manually created certificates.
 const CA_LEAF: LeafParams<'_> = LeafParams {
     common_name: "home",
     hosts: &["localhost", "127.0.0.1"],
@@ -14,7 +14,7 @@ const CA_LEAF: LeafParams<'_> = LeafParams {
     purposes: &[],
 };
 
-/// Both sides show a certificate like this.
+/// Performs a mutual TLS handshake in which both sides present a certificate with these parameters.
 async fn mutual_handshake(leaf: LeafParams<'_>) -> io::Result<Negotiated> {
     let ca = TestCa::new();
     ca.issue("both", leaf);
@@ -24,11 +24,8 @@ async fn mutual_handshake(leaf: LeafParams<'_>) -> io::Result<Negotiated> {
 
 #[tokio::test]
 async fn ca_certificate_is_accepted_as_leaf() {
-    let negotiated = mutual_handshake(CA_LEAF).await.expect("they meet");
-    assert_eq!(
-        negotiated.certificate.expect("demanded").common_name,
-        "home"
-    );
+    let negotiated = mutual_handshake(CA_LEAF).await.unwrap();
+    assert_eq!(negotiated.certificate.unwrap().common_name, "home");
 }
 
 #[tokio::test]
@@ -39,7 +36,7 @@ async fn any_key_usage_allows_client_and_server() {
             is_ca: may_sign,
             ..CA_LEAF
         };
-        mutual_handshake(leaf).await.expect("they meet");
+        mutual_handshake(leaf).await.unwrap();
     }
 }
 
@@ -87,6 +84,6 @@ async fn ca_leaf_from_untrusted_issuer_is_rejected() {
     other.issue("server", CA_LEAF);
     let server = other.settings("server", false);
     let result = handshake_from_settings(&server, &ca.anonymous_client()).await;
-    let message = reason(&result.expect_err("another authority of the same name"));
+    let message = reason(&result.unwrap_err());
     assert!(message.contains("signed by unknown authority"), "{message}");
 }

@@ -1,4 +1,4 @@
-//! The certificate that one shows: renewed, or made by oneself.
+//! Tests for reloading the local certificate and for generating a self-signed one.
 
 use std::path::Path;
 
@@ -15,18 +15,16 @@ async fn certificate_reloads_without_restart_unless_invalid() {
     };
     ca.issue("server", LeafParams::default());
     ca.issue("client", named("before"));
-    let server = ServerTls::new(&ca.settings("server", true)).expect("good");
-    let client = ClientTls::new(&ca.settings("client", true)).expect("good");
+    let server = ServerTls::new(&ca.settings("server", true)).unwrap();
+    let client = ClientTls::new(&ca.settings("client", true)).unwrap();
     let name = async || {
-        let negotiated = handshake(&server, &client, LOOPBACK)
-            .await
-            .expect("they meet");
-        negotiated.certificate.expect("demanded").common_name
+        let negotiated = handshake(&server, &client, LOOPBACK).await.unwrap();
+        negotiated.certificate.unwrap().common_name
     };
     assert_eq!(name().await, "before");
     ca.issue("client", named("afterwards"));
     assert_eq!(name().await, "afterwards");
-    std::fs::write(ca.path("client.key"), b"").expect("written");
+    std::fs::write(ca.path("client.key"), b"").unwrap();
     assert_eq!(name().await, "afterwards");
 
     let expired = LeafParams {
@@ -36,19 +34,19 @@ async fn certificate_reloads_without_restart_unless_invalid() {
     ca.issue("client", named("client"));
     ca.issue("server", expired);
     let result = handshake(&server, &client, LOOPBACK).await;
-    result.expect_err("the server shows the expired one");
+    result.unwrap_err();
     ca.issue("server", LeafParams::default());
     assert_eq!(name().await, "client");
 }
 
 #[tokio::test]
 async fn self_signed_certificate_is_reused_and_works_as_a_ca() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().unwrap();
     let fixtures = directory.path().join("fixtures/client");
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let generated = self_signed::certificate(&fixtures, &hosts, 1).expect("it is made");
-    let reused = self_signed::certificate(&fixtures, &hosts, 1).expect("it is there");
-    let read = |path: &str| std::fs::read(path).expect("it is there");
+    let generated = self_signed::certificate(&fixtures, &hosts, 1).unwrap();
+    let reused = self_signed::certificate(&fixtures, &hosts, 1).unwrap();
+    let read = |path: &str| std::fs::read(path).unwrap();
     let before = read(&generated.cert_file);
     assert_eq!(generated, reused);
     assert_eq!(before, read(&reused.cert_file));
@@ -60,27 +58,27 @@ async fn self_signed_certificate_is_reused_and_works_as_a_ca() {
     };
     handshake_from_settings(&generated, &trusting_client)
         .await
-        .expect("it is its own issuer");
+        .unwrap();
     handshake_from_settings(&generated, &generated)
         .await
-        .expect("members take any");
+        .unwrap();
     handshake_from_settings(&generated, &TestCa::new().anonymous_client())
         .await
-        .expect_err("others do not");
+        .unwrap_err();
 
-    // So is one that etcd has made.
+    // A certificate like those that etcd generates (P-521) is also reused.
     let etcd = TestCa::with(&PKCS_ECDSA_P521_SHA512);
     etcd.issue("made", LeafParams::default());
     let before = read(&etcd.path("made.pem"));
-    std::fs::write(&generated.cert_file, &before).expect("written");
-    std::fs::write(&generated.key_file, read(&etcd.path("made.key"))).expect("written");
-    self_signed::certificate(&fixtures, &hosts, 1).expect("it is there");
+    std::fs::write(&generated.cert_file, &before).unwrap();
+    std::fs::write(&generated.key_file, read(&etcd.path("made.key"))).unwrap();
+    self_signed::certificate(&fixtures, &hosts, 1).unwrap();
     assert_eq!(before, read(&generated.cert_file));
 
-    std::fs::write(&generated.key_file, b"another key").expect("written");
-    self_signed::certificate(&fixtures, &hosts, 1).expect("made anew");
+    std::fs::write(&generated.key_file, b"another key").unwrap();
+    self_signed::certificate(&fixtures, &hosts, 1).unwrap();
     assert_ne!(before, read(&generated.cert_file));
-    let error = self_signed::certificate(&fixtures, &hosts, 0).expect_err("never valid");
+    let error = self_signed::certificate(&fixtures, &hosts, 0).unwrap_err();
     assert_eq!(
         error.to_string(),
         "selfSignedCertValidity is invalid,it should be greater than 0"
@@ -89,6 +87,6 @@ async fn self_signed_certificate_is_reused_and_works_as_a_ca() {
 
 fn mode_of(path: &Path) -> u32 {
     use std::os::unix::fs::PermissionsExt as _;
-    let metadata = std::fs::metadata(path).expect("it is there");
+    let metadata = std::fs::metadata(path).unwrap();
     metadata.permissions().mode() & 0o777
 }

@@ -1,4 +1,5 @@
-//! Both sides against each other, over a pipe, with certificates that are made here.
+//! TLS tests that connect the client to the server over an in-memory pipe, with generated
+//! certificates.
 
 mod go;
 mod key_usage;
@@ -19,7 +20,7 @@ use test_ca::{LeafParams, TestCa};
 
 const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-/// What one sees of a connection that stands.
+/// The parameters of an established connection, as the server sees them.
 #[derive(Debug)]
 struct Negotiated {
     certificate: Option<PeerCertificate>,
@@ -39,11 +40,8 @@ async fn handshake(server: &ServerTls, client: &ClientTls, from: IpAddr) -> io::
         Ok::<_, io::Error>(Negotiated {
             certificate: accepted.certificate.clone(),
             version: state.protocol_version(),
-            suite: state.negotiated_cipher_suite().expect("agreed").suite(),
-            key_exchange: state
-                .negotiated_key_exchange_group()
-                .expect("agreed")
-                .name(),
+            suite: state.negotiated_cipher_suite().unwrap().suite(),
+            key_exchange: state.negotiated_key_exchange_group().unwrap().name(),
             protocol: state.alpn_protocol().map(<[u8]>::to_vec),
         })
     };
@@ -59,8 +57,8 @@ async fn handshake(server: &ServerTls, client: &ClientTls, from: IpAddr) -> io::
 }
 
 async fn handshake_from_settings(server: &TlsInfo, client: &TlsInfo) -> io::Result<Negotiated> {
-    let server = ServerTls::new(server).expect("the server's settings are good");
-    let client = ClientTls::new(client).expect("the client's settings are good");
+    let server = ServerTls::new(server).unwrap();
+    let client = ClientTls::new(client).unwrap();
     handshake(&server, &client, LOOPBACK).await
 }
 
@@ -68,11 +66,8 @@ async fn handshake_from_settings(server: &TlsInfo, client: &TlsInfo) -> io::Resu
 async fn handshake_times_out_for_silent_client() {
     let ca = TestCa::new();
     ca.issue("server", LeafParams::default());
-    let server = ServerTls::new(&ca.settings("server", false)).expect("good");
+    let server = ServerTls::new(&ca.settings("server", false)).unwrap();
     let (_near, server_io) = tokio::io::duplex(1024);
     let error = server.accept(server_io, Some(LOOPBACK)).await;
-    assert_eq!(
-        error.expect_err("it said nothing").kind(),
-        io::ErrorKind::TimedOut
-    );
+    assert_eq!(error.unwrap_err().kind(), io::ErrorKind::TimedOut);
 }

@@ -1,4 +1,4 @@
-//! What is agreed on, and settings that cannot be.
+//! Tests for version, cipher suite and ALPN negotiation, and for invalid settings.
 
 use super::*;
 
@@ -8,13 +8,13 @@ async fn handshake_uses_configured_version_suite_and_alpn() {
     ca.issue("server", LeafParams::default());
     let suite = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305";
     let old = TlsInfo {
-        max_version: TlsVersion::parse("TLS1.2").expect("there is"),
+        max_version: TlsVersion::parse("TLS1.2").unwrap(),
         cipher_suites: vec!["TLS_RSA_WITH_AES_128_CBC_SHA".to_owned(), suite.to_owned()],
         ..ca.settings("server", false)
     };
     let negotiated = handshake_from_settings(&old, &ca.anonymous_client())
         .await
-        .expect("met");
+        .unwrap();
     assert_eq!(negotiated.version, Some(ProtocolVersion::TLSv1_2));
     assert_eq!(
         negotiated.suite,
@@ -22,18 +22,16 @@ async fn handshake_uses_configured_version_suite_and_alpn() {
     );
     assert_eq!(negotiated.protocol, None);
     let new = TlsInfo {
-        min_version: TlsVersion::parse("TLS1.3").expect("there is"),
+        min_version: TlsVersion::parse("TLS1.3").unwrap(),
         ..ca.anonymous_client()
     };
-    handshake_from_settings(&old, &new)
-        .await
-        .expect_err("no common version");
+    handshake_from_settings(&old, &new).await.unwrap_err();
 
-    let server = ServerTls::new(&ca.settings("server", false)).expect("good");
-    let client = ClientTls::new(&ca.anonymous_client()).expect("good");
+    let server = ServerTls::new(&ca.settings("server", false)).unwrap();
+    let client = ClientTls::new(&ca.anonymous_client()).unwrap();
     for (offered, agreed) in [(&["h2"][..], "h2"), (&["http/1.1"], "http/1.1")] {
         let client = client.clone().with_alpn_protocols(offered);
-        let negotiated = handshake(&server, &client, LOOPBACK).await.expect("met");
+        let negotiated = handshake(&server, &client, LOOPBACK).await.unwrap();
         assert_eq!(negotiated.version, Some(ProtocolVersion::TLSv1_3));
         assert_eq!(negotiated.key_exchange, NamedGroup::X25519MLKEM768);
         assert_eq!(negotiated.suite, CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -92,9 +90,7 @@ fn invalid_settings_fail_with_etcd_messages() {
         assert_eq!(error.to_string(), message);
     }
     assert_eq!(
-        TlsVersion::parse("TLS1.1")
-            .expect_err("too old")
-            .to_string(),
+        TlsVersion::parse("TLS1.1").unwrap_err().to_string(),
         "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"
     );
 }

@@ -1,4 +1,4 @@
-//! When the client library uses TLS on a `unix://` endpoint.
+//! Tests for whether the client library uses TLS on a `unix://` endpoint.
 
 use tokio::net::UnixListener;
 
@@ -37,7 +37,7 @@ async fn tls_settings_apply_to_a_unix_socket_unless_it_is_plaintext() {
 
     let secure = async {
         let accepted = server.accept(accept().await, None).await;
-        let mut stream = accepted.expect("the client speaks TLS").stream;
+        let mut stream = accepted.unwrap().stream;
         assert_eq!(&first_bytes(&mut stream).await, PREFACE);
     };
     tokio::select! { () = secure => {}, () = call(&ca) => {} }

@@ -1,4 +1,4 @@
-//! Authorities, and the certificates, keys and lists of revoked ones that they write.
+//! A test CA that writes certificates, keys and revocation lists to a temporary directory.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,25 +12,25 @@ use tempfile::TempDir;
 
 use super::{TlsInfo, pem};
 
-/// An authority, with a directory for its files.
+/// A certificate authority (CA) for tests, with a temporary directory for its files.
 pub(super) struct TestCa {
     directory: TempDir,
     issuer: Issuer<'static, KeyPair>,
-    /// Of all keys, its own and those of what it issues.
+    /// Key algorithm of the CA and of every certificate that it issues.
     algorithm: &'static SignatureAlgorithm,
 }
 
-/// What a certificate says.
+/// Parameters of a certificate to issue.
 #[derive(Clone, Copy)]
 pub(super) struct LeafParams<'a> {
     pub(super) common_name: &'a str,
     pub(super) hosts: &'a [&'a str],
     pub(super) serial: u64,
-    /// From when it is valid until when, in days from now.
+    /// Start and end of the validity period, in days from now.
     pub(super) days: (i64, i64),
-    /// Whether it may sign others.
+    /// Whether the certificate has the CA basic constraint.
     pub(super) is_ca: bool,
-    /// What it is for; empty is for everything.
+    /// Extended key usages. An empty list allows every usage.
     pub(super) purposes: &'a [ExtendedKeyUsagePurpose],
 }
 
@@ -62,15 +62,15 @@ impl TestCa {
     }
 
     pub(super) fn with(algorithm: &'static SignatureAlgorithm) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
+        let directory = tempfile::tempdir().unwrap();
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters
             .distinguished_name
             .push(DnType::CommonName, "authority");
-        let key = KeyPair::generate_for(algorithm).expect("a key");
-        let certificate = parameters.self_signed(&key).expect("a certificate");
-        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).expect("written");
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        let certificate = parameters.self_signed(&key).unwrap();
+        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
         Self {
             directory,
             issuer: Issuer::new(parameters, key),
@@ -80,13 +80,13 @@ impl TestCa {
 
     pub(super) fn path(&self, name: &str) -> String {
         let path = self.directory.path().join(name);
-        path.to_str().expect("it is text").to_owned()
+        path.to_str().unwrap().to_owned()
     }
 
-    /// Writes `name.pem` and `name.key`.
+    /// Issues a certificate, and writes it to `<name>.pem` and its key to `<name>.key`.
     pub(super) fn issue(&self, name: &str, leaf: LeafParams<'_>) {
         let hosts: Vec<_> = leaf.hosts.iter().map(|host| (*host).to_owned()).collect();
-        let mut parameters = CertificateParams::new(hosts).expect("they are hosts");
+        let mut parameters = CertificateParams::new(hosts).unwrap();
         parameters.distinguished_name = rcgen::DistinguishedName::new();
         if !leaf.common_name.is_empty() {
             parameters
@@ -100,33 +100,31 @@ impl TestCa {
         parameters.serial_number = Some(SerialNumber::from(leaf.serial));
         parameters.not_before = in_days(leaf.days.0).into();
         parameters.not_after = in_days(leaf.days.1).into();
-        let key = KeyPair::generate_for(self.algorithm).expect("a key");
-        let certificate = parameters
-            .signed_by(&key, &self.issuer)
-            .expect("a certificate");
-        std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).expect("written");
-        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).expect("written");
+        let key = KeyPair::generate_for(self.algorithm).unwrap();
+        let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
+        std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).unwrap();
+        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// Makes a certificate one of the first version: nothing says which it is, and there are no extensions.
+    /// Rewrites a certificate as X.509 version 1, which has no version field and no extensions.
     pub(super) fn convert_to_v1(&self, name: &str) {
         let path = self.path(&format!("{name}.pem"));
-        let pem = std::fs::read(&path).expect("it was issued");
-        let certificate = pem::chain(&pem).expect("it is one").remove(0);
+        let pem = std::fs::read(&path).unwrap();
+        let certificate = pem::chain(&pem).unwrap().remove(0);
         let [signed, algorithm, _] = &parts(&certificate)[..] else {
             panic!("a certificate has three parts");
         };
         let fields = parts(signed);
         let signed = sequence(&fields[1..fields.len() - 1].concat());
-        let signature = self.issuer.key().sign(&signed).expect("there is a key");
+        let signature = self.issuer.key().sign(&signed).unwrap();
         let bits = [&[0x03, signature.len() as u8 + 1, 0][..], &signature].concat();
         let v1_der = sequence(&[&signed, *algorithm, &bits].concat());
         let text = BASE64.encode(v1_der);
         let text = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
-        std::fs::write(path, text).expect("written");
+        std::fs::write(path, text).unwrap();
     }
 
-    /// Writes `crl.der`.
+    /// Writes a revocation list with these serial numbers to `crl.der`.
     pub(super) fn revoke(&self, serials: &[u64]) {
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -142,11 +140,12 @@ impl TestCa {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = list.signed_by(&self.issuer).expect("a list");
-        std::fs::write(self.path("crl.der"), list.der()).expect("written");
+        let list = list.signed_by(&self.issuer).unwrap();
+        std::fs::write(self.path("crl.der"), list.der()).unwrap();
     }
 
-    /// Settings with one of the pairs and, if asked, this authority.
+    /// Returns settings that use the certificate `name`, and that trust this CA if `trusts_ca` is
+    /// set.
     pub(super) fn settings(&self, name: &str, trusts_ca: bool) -> TlsInfo {
         TlsInfo {
             cert_file: self.path(&format!("{name}.pem")),
@@ -160,7 +159,7 @@ impl TestCa {
         }
     }
 
-    /// Settings of a client without a certificate.
+    /// Returns the settings of a client that trusts this CA and has no certificate.
     pub(super) fn anonymous_client(&self) -> TlsInfo {
         TlsInfo {
             trusted_ca_file: self.path("ca.pem"),
@@ -169,9 +168,9 @@ impl TestCa {
     }
 }
 
-/// What is in a sequence of DER, each whole.
+/// Splits a DER sequence into its elements, each including its header.
 fn parts(sequence: &[u8]) -> Vec<&[u8]> {
-    /// How many bytes stand before the contents, and how many there are in all.
+    /// Returns the header length and the total length of a DER element.
     fn lengths(element: &[u8]) -> (usize, usize) {
         let first = usize::from(element[1]);
         if first < 0x80 {

@@ -1,4 +1,4 @@
-//! Whose certificates are accepted.
+//! Tests for which client and server certificates are accepted.
 
 use std::sync::Arc;
 
@@ -15,17 +15,15 @@ async fn client_needs_server_ca_but_no_certificate() {
     ca.issue("server", LeafParams::default());
     let server = ca.settings("server", false);
     let negotiated = handshake_from_settings(&server, &ca.anonymous_client()).await;
-    assert_eq!(negotiated.expect("they meet").certificate, None);
+    assert_eq!(negotiated.unwrap().certificate, None);
     handshake_from_settings(&server, &TestCa::new().anonymous_client())
         .await
-        .expect_err("another authority");
+        .unwrap_err();
     let insecure = TlsInfo {
         insecure_skip_verify: true,
         ..TestCa::new().anonymous_client()
     };
-    handshake_from_settings(&server, &insecure)
-        .await
-        .expect("anybody will do");
+    handshake_from_settings(&server, &insecure).await.unwrap();
 }
 
 #[tokio::test]
@@ -39,26 +37,22 @@ async fn trusted_ca_file_requires_client_certificates() {
     ca.issue("client", leaf);
     let server = ca.settings("server", true);
     let client = ca.settings("client", true);
-    let negotiated = handshake_from_settings(&server, &client)
-        .await
-        .expect("they meet");
-    let presented = negotiated.certificate.expect("it was demanded");
+    let negotiated = handshake_from_settings(&server, &client).await.unwrap();
+    let presented = negotiated.certificate.unwrap();
     assert_eq!(presented.common_name, "alice");
     assert_eq!(presented.dns_names, ["localhost"]);
     assert_eq!(presented.addresses, [LOOPBACK]);
 
     handshake_from_settings(&server, &ca.anonymous_client())
         .await
-        .expect_err("no certificate");
+        .unwrap_err();
     let other = TestCa::new();
     other.issue("client", leaf);
     let client = TlsInfo {
         trusted_ca_file: ca.path("ca.pem"),
         ..other.settings("client", false)
     };
-    handshake_from_settings(&server, &client)
-        .await
-        .expect_err("a certificate of another authority");
+    handshake_from_settings(&server, &client).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -90,7 +84,7 @@ async fn a_valid_certificate_is_rejected_without_its_private_key() {
     }
 }
 
-/// Those that etcd makes for itself are on this curve.
+/// etcd's self-signed certificates use the P-521 curve.
 #[tokio::test]
 async fn p521_keys_are_supported() {
     let ca = TestCa::with(&PKCS_ECDSA_P521_SHA512);
@@ -98,12 +92,12 @@ async fn p521_keys_are_supported() {
     ca.issue("client", LeafParams::default());
     for version in ["TLS1.2", "TLS1.3"] {
         let client = TlsInfo {
-            max_version: TlsVersion::parse(version).expect("there is"),
+            max_version: TlsVersion::parse(version).unwrap(),
             ..ca.settings("client", true)
         };
         let negotiated = handshake_from_settings(&ca.settings("server", true), &client).await;
-        let presented = negotiated.expect("they meet").certificate;
-        assert_eq!(presented.expect("it was demanded").dns_names, ["localhost"]);
+        let presented = negotiated.unwrap().certificate;
+        assert_eq!(presented.unwrap().dns_names, ["localhost"]);
     }
 }
 
@@ -122,13 +116,11 @@ async fn x509_v1_client_certificates_are_supported() {
     let client = ca.settings("client", true);
     for version in ["TLS1.2", "TLS1.3"] {
         let client = TlsInfo {
-            max_version: TlsVersion::parse(version).expect("there is"),
+            max_version: TlsVersion::parse(version).unwrap(),
             ..client.clone()
         };
-        let negotiated = handshake_from_settings(&server, &client)
-            .await
-            .expect("they meet");
-        let presented = negotiated.certificate.expect("it was demanded");
+        let negotiated = handshake_from_settings(&server, &client).await.unwrap();
+        let presented = negotiated.certificate.unwrap();
         assert_eq!(presented.common_name, "alice");
         assert!(presented.dns_names.is_empty());
     }
@@ -141,12 +133,12 @@ async fn x509_v1_client_certificates_are_supported() {
         ..other.settings("client", false)
     };
     let result = handshake_from_settings(&server, &client).await;
-    result.expect_err("an authority of the same name");
+    result.unwrap_err();
     for days in [(-3, -1), (1, 3)] {
         ca.issue("client", LeafParams { days, ..alice });
         ca.convert_to_v1("client");
         let result = handshake_from_settings(&server, &ca.settings("client", true)).await;
-        result.expect_err("out of its time");
+        result.unwrap_err();
     }
 }
 
@@ -162,11 +154,11 @@ async fn certificate_outside_validity_period_is_rejected() {
         };
         ca.issue("client", leaf);
         let result = handshake_from_settings(&server, &ca.settings("client", true)).await;
-        result.expect_err("out of its time");
+        result.unwrap_err();
         ca.issue("late", leaf);
         let late = ca.settings("late", false);
         let result = handshake_from_settings(&late, &ca.anonymous_client()).await;
-        result.expect_err("the server's is out of its time");
+        result.unwrap_err();
     }
 }
 
@@ -223,21 +215,17 @@ async fn crl_changes_apply_without_restart() {
         crl_file: ca.path("crl.der"),
         ..ca.settings("server", true)
     });
-    let server = server.expect("the settings are good");
-    let client = ClientTls::new(&ca.settings("client", true)).expect("good, too");
-    handshake(&server, &client, LOOPBACK)
-        .await
-        .expect("not revoked");
+    let server = server.unwrap();
+    let client = ClientTls::new(&ca.settings("client", true)).unwrap();
+    handshake(&server, &client, LOOPBACK).await.unwrap();
     ca.revoke(&[1, 0x12_34, 0x80_12_34]);
     let result = handshake(&server, &client, LOOPBACK).await;
-    result.expect_err("revoked");
-    std::fs::write(ca.path("crl.der"), b"no list").expect("written");
+    result.unwrap_err();
+    std::fs::write(ca.path("crl.der"), b"no list").unwrap();
     let result = handshake(&server, &client, LOOPBACK).await;
-    result.expect_err("nobody knows what is revoked");
+    result.unwrap_err();
     ca.revoke(&[]);
-    handshake(&server, &client, LOOPBACK)
-        .await
-        .expect("pardoned");
+    handshake(&server, &client, LOOPBACK).await.unwrap();
 }
 
 #[tokio::test]
@@ -257,12 +245,12 @@ async fn client_address_must_match_certificate() {
             ..LeafParams::default()
         };
         ca.issue("client", leaf);
-        let client = ClientTls::new(&ca.settings("client", true)).expect("good");
-        let from = from.parse().expect("an address");
+        let client = ClientTls::new(&ca.settings("client", true)).unwrap();
+        let from = from.parse().unwrap();
         let info = ca.settings("server", true);
-        let server = ServerTls::new(&info).expect("good");
+        let server = ServerTls::new(&info).unwrap();
         let outcome = handshake(&server, &client, from).await;
-        outcome.expect("nobody compares");
+        outcome.unwrap();
         let checking = server.clone().with_client_address_check(&info);
         let outcome = handshake(&checking, &client, from).await;
         assert_eq!(
@@ -276,7 +264,7 @@ async fn client_address_must_match_certificate() {
         };
         let skipping = server.with_client_address_check(&skipping);
         let outcome = handshake(&skipping, &client, from).await;
-        outcome.expect("the check is left out");
+        outcome.unwrap();
     }
 }
 
@@ -287,53 +275,40 @@ async fn ca_rotation_needs_no_restart_and_keeps_connections_open() {
         ca.issue("client", LeafParams::default());
     }
     old.issue("server", LeafParams::default());
-    let server = ServerTls::new(&old.settings("server", true)).expect("good");
+    let server = ServerTls::new(&old.settings("server", true)).unwrap();
     let client_of = |ca: &TestCa| {
         let info = TlsInfo {
             trusted_ca_file: old.path("ca.pem"),
             ..ca.settings("client", false)
         };
-        ClientTls::new(&info).expect("good")
+        ClientTls::new(&info).unwrap()
     };
     let (old_client, new_client) = (client_of(&old), client_of(&new));
     let result = handshake(&server, &new_client, LOOPBACK).await;
-    result.expect_err("it is not trusted yet");
+    result.unwrap_err();
     let (client_io, server_io) = tokio::io::duplex(1024);
     let (connected, accepted) = tokio::join!(
         old_client.connect("localhost", client_io),
         server.accept(server_io, Some(LOOPBACK))
     );
-    let (mut client_io, mut server_io) = (
-        connected.expect("trusted"),
-        accepted.expect("trusted").stream,
-    );
+    let (mut client_io, mut server_io) = (connected.unwrap(), accepted.unwrap().stream);
 
     let [mut both, added] =
-        [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).expect("it is there"));
+        [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).unwrap());
     both += &added;
-    std::fs::write(old.path("ca.pem"), both).expect("written");
+    std::fs::write(old.path("ca.pem"), both).unwrap();
     for client in [&old_client, &new_client] {
-        handshake(&server, client, LOOPBACK)
-            .await
-            .expect("both are trusted");
+        handshake(&server, client, LOOPBACK).await.unwrap();
     }
-    std::fs::write(old.path("ca.pem"), "no certificate").expect("written");
-    handshake(&server, &new_client, LOOPBACK)
-        .await
-        .expect("the last good ones stay");
-    std::fs::write(old.path("ca.pem"), added).expect("written");
+    std::fs::write(old.path("ca.pem"), "no certificate").unwrap();
+    handshake(&server, &new_client, LOOPBACK).await.unwrap();
+    std::fs::write(old.path("ca.pem"), added).unwrap();
     let result = handshake(&server, &old_client, LOOPBACK).await;
-    result.expect_err("neither side trusts the old one any more");
+    result.unwrap_err();
 
-    client_io
-        .write_all(b"still here")
-        .await
-        .expect("it is open");
-    client_io.flush().await.expect("it is open");
+    client_io.write_all(b"still here").await.unwrap();
+    client_io.flush().await.unwrap();
     let mut received = [0; 10];
-    server_io
-        .read_exact(&mut received)
-        .await
-        .expect("it is open");
+    server_io.read_exact(&mut received).await.unwrap();
     assert_eq!(&received, b"still here");
 }

@@ -11,8 +11,8 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
 use super::{Certificate, invalid};
 
-/// Bounds names times constraints for one CA, since every pair is compared. webpki has the same
-/// limit.
+/// Maximum product of names and constraints for one CA, since every pair is compared. webpki has
+/// the same limit.
 const COMPARISONS_MAX: usize = 250_000;
 
 /// Checks the constraints of each CA on `path` against all certificates below it.
@@ -42,7 +42,7 @@ pub(super) fn validate(constraints: &NameConstraints<'_>) -> Option<bool> {
     is_valid.then(|| bases(constraints).all(is_supported))
 }
 
-/// Whether this kind of name is interpreted.
+/// Returns whether name constraints are supported for this kind of name.
 pub(super) fn is_supported(name: &GeneralName<'_>) -> bool {
     use GeneralName::{DNSName, IPAddress, RFC822Name, URI};
     matches!(name, DNSName(_) | IPAddress(_) | RFC822Name(_) | URI(_))
@@ -111,15 +111,16 @@ fn permits(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
         && !excluded.any(|it| matches(&it.base, true))
 }
 
-/// `network` is an address followed by a mask.
+/// Returns whether `address` is in `network`, which is an address followed by a mask.
 fn is_in_network(address: &[u8], network: &[u8]) -> bool {
     let (prefix, mask) = network.split_at(network.len() / 2);
     let mut bytes = address.iter().zip(prefix).zip(mask);
     address.len() == prefix.len() && bytes.all(|((a, b), mask)| a & mask == b & mask)
 }
 
-/// `example.com` matches itself and its subdomains, `.example.com` only its subdomains, and the
-/// empty constraint everything.
+/// Returns whether `name` satisfies the domain constraint `base`. `example.com` matches itself and
+/// its subdomains, `.example.com` matches only its subdomains, and an empty constraint matches
+/// everything.
 fn is_in_domain(name: &str, base: &str) -> bool {
     let start = name.len().checked_sub(base.len());
     let Some((labels, suffix)) = start.and_then(|start| name.split_at_checked(start)) else {
@@ -129,7 +130,7 @@ fn is_in_domain(name: &str, base: &str) -> bool {
     base.is_empty() || (is_at_label && suffix.eq_ignore_ascii_case(base))
 }
 
-/// Whether `name` is a wildcard that could stand for `base`.
+/// Returns whether `name` is a wildcard that could match `base`.
 fn wildcard_covers(name: &str, base: &str) -> bool {
     let parents = name.split_once('.').zip(base.split_once('.'));
     name.starts_with('*') && parents.is_some_and(|(a, b)| a.1.eq_ignore_ascii_case(b.1))

@@ -20,8 +20,8 @@ use x509_parser::time::ASN1Time;
 
 pub(super) use self::parse::{Certificate, common_name};
 
-/// Issuer candidates tried for one handshake, as in Go. This bounds the CPU time and the recursion
-/// depth that a crafted chain can cause.
+/// Maximum number of candidate issuers tried in one handshake, as in Go. This bounds the CPU time
+/// and the recursion depth that a crafted chain can cause.
 const CANDIDATES_MAX: usize = 100;
 
 /// The role in which a certificate is presented.
@@ -37,7 +37,8 @@ pub(super) struct Roots(Vec<Root>);
 
 #[derive(Debug)]
 struct Root {
-    /// Kept separately, so that a handshake parses only the roots that its chain names.
+    /// The subject name, stored separately so that a handshake parses only the roots that its chain
+    /// refers to.
     subject: Vec<u8>,
     der: CertificateDer<'static>,
 }
@@ -107,8 +108,8 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Completes `path`, which starts at the leaf. On failure, returns the first error that says
-    /// more than "unknown issuer".
+    /// Extends `path`, which starts at the leaf, to a trusted root. On failure, returns the first
+    /// error that is more specific than "unknown issuer".
     fn extend(
         &self,
         path: &[&'a Certificate<'a>],
@@ -174,7 +175,8 @@ fn check_issuer(
     is_root: bool,
     intermediates_below: usize,
 ) -> Result<(), CertificateError> {
-    // Before version 3 there were no extensions, so only the CA bundle can vouch for a CA.
+    // Certificates before X.509 version 3 have no CA flag, so they count as CAs only if they are in
+    // the CA bundle.
     let is_ca = issuer.is_ca || (is_root && !issuer.is_version3());
     if !is_ca || issuer.forbids_certificate_signing {
         return Err(invalid(format!(
@@ -199,12 +201,12 @@ fn check_path(path: &[&Certificate<'_>], usage: Usage) -> Result<(), Certificate
     policies::check(path)
 }
 
-/// A reason for which rustls has no error variant.
+/// A certificate error for which rustls has no variant.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Invalid(String);
 
-/// Rejects a certificate with this message.
+/// Returns a certificate error with a custom message.
 pub(super) fn invalid(reason: impl Into<String>) -> CertificateError {
     CertificateError::Other(OtherError(Arc::new(Invalid(reason.into()))))
 }

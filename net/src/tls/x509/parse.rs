@@ -1,4 +1,5 @@
-//! Decodes a certificate, and rejects the malformed ones that x509-parser tolerates and Go does not.
+//! Decodes a certificate, and rejects the malformed ones that x509-parser tolerates and Go does
+//! not.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -83,7 +84,8 @@ impl<'a> Certificate<'a> {
         self.x509.version() == X509Version::V3
     }
 
-    /// Whether both certify the same key for the same names, so that a path with both has a loop.
+    /// Returns whether both certificates have the same subject, key and alternative names. A path
+    /// that contains both has a loop.
     pub(super) fn is_same_entity(&self, other: &Self) -> bool {
         self.subject() == other.subject()
             && self.x509.public_key().raw == other.x509.public_key().raw
@@ -193,7 +195,8 @@ fn is_valid_name(name: &GeneralName<'_>) -> bool {
             uri.is_ascii() && constraints::is_valid_domain(constraints::uri_host(uri))
         }
         GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
-        // An email address, DNS name or URI that is not even UTF-8.
+        // Tags 1, 2 and 6 are an email address, DNS name or URI, which in this case is not valid
+        // UTF-8.
         GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
         _ => true,
     }
@@ -219,7 +222,7 @@ fn decode_string(value: &Any<'_>) -> Option<String> {
             bytes.iter().all(is_numeric).then(latin1)
         }
         Tag::PrintableString => {
-            // The standard has neither `*` nor `&`, but CAs use them.
+            // The standard allows neither `*` nor `&` in a PrintableString, but CAs use them.
             let is_printable =
                 |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
             bytes.iter().all(is_printable).then(latin1)

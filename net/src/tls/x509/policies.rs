@@ -18,7 +18,8 @@ pub(super) struct Policies {
     asserted: BTreeSet<String>,
     /// Pairs of the issuer's policy and its equivalent below this certificate.
     mappings: Vec<(String, String)>,
-    /// These three count the certificates after which the restriction starts to apply.
+    /// Number of further certificates in the path before an explicit policy is required. The next
+    /// two fields count the same way for their restrictions.
     require_explicit_after: Option<u32>,
     inhibit_mapping_after: Option<u32>,
     inhibit_any_after: Option<u32>,
@@ -50,7 +51,8 @@ impl Policies {
         Some(())
     }
 
-    /// The policies that stay valid with this certificate, of those that are `valid` above it.
+    /// Returns the policies that remain valid at this certificate, given the policies that are
+    /// `valid` at its issuer.
     fn narrow<'a>(&'a self, valid: &BTreeSet<&'a str>, allows_any: bool) -> BTreeSet<&'a str> {
         let asserted = self.asserted.iter().map(String::as_str);
         let mut narrowed: BTreeSet<_> = asserted

@@ -15,7 +15,7 @@ use x509_parser::signature_algorithm::RsaSsaPssParams;
 
 use super::{Certificate, invalid};
 
-/// The sizes of an RSA modulus that the provider verifies with.
+/// The RSA modulus sizes that the crypto provider supports.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
 /// Checks that `issuer` signed `certificate`.
@@ -35,7 +35,8 @@ pub(super) fn check_certificate(
     let candidates = algorithms.all.iter().copied();
     let candidates = candidates.filter(|algorithm| algorithm.signature_alg_id() == id);
     let (message, signature) = (x509.tbs_certificate.as_ref(), &x509.signature_value.data);
-    // A wrong signature usually means another CA of the same name.
+    // A wrong signature usually means that a different CA with the same name signed the
+    // certificate.
     verifies(issuer, candidates, message, signature)?
         .then_some(())
         .ok_or(CertificateError::UnknownIssuer)
@@ -82,7 +83,8 @@ pub(super) fn check_key(
     })
 }
 
-/// Whether the one of `candidates` that fits the signer's key accepts the signature.
+/// Returns whether the signature is valid, using the algorithm in `candidates` that matches the
+/// signer's key.
 fn verifies(
     signer: &Certificate<'_>,
     mut candidates: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,

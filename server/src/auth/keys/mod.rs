@@ -1,7 +1,8 @@
-//! Keys that sign and verify JWT: PEM files, and the algorithms of aws-lc-rs under the names of JWT.
+//! Loads JWT signing and verification keys from PEM files, and maps JWT algorithm names to
+//! aws-lc-rs algorithms.
 //!
-//! A private key verifies as well, with the public key inside it; a public key alone verifies only. RSA keys under 2048
-//! bits are refused.
+//! A private key contains its public key, so it can both sign and verify. A public key alone can
+//! only verify. RSA keys shorter than 2048 bits are rejected.
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 
 use super::IssueError;
 
-/// A signing method of JWT.
+/// A JWT signing algorithm, such as `RS256`.
 #[derive(Clone, Copy)]
 pub(super) struct Method {
     name: &'static str,
@@ -35,25 +36,26 @@ enum Family {
     Ed25519,
 }
 
-/// Why keys cannot be used.
+/// An error in loading the JWT keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// Not the key that the method needs.
+    /// The key that the signing method requires was not given.
     #[error("auth: missing key data")]
     Missing,
-    /// They do not belong together.
+    /// The public key does not belong to the private key.
     #[error("auth: public and private keys don't match")]
     Mismatch,
-    /// A file that holds no such key.
+    /// A file does not contain a valid key for the signing method. Holds `"public"` or `"private"`,
+    /// and the reason.
     #[error("auth: cannot read the {0} key: {1}")]
     Unreadable(&'static str, String),
 }
 
-/// The keys of one method.
+/// The signing and verification keys for one JWT signing method.
 pub(super) struct Keys {
     method: Method,
     private: Option<PrivateKey>,
-    /// Without its algorithm; empty for a shared secret.
+    /// The raw public key, without its algorithm identifier. Empty for HMAC.
     public: Vec<u8>,
 }
 
@@ -65,7 +67,7 @@ enum PrivateKey {
 }
 
 impl Method {
-    /// The method of this name.
+    /// Returns the signing method with the given JWT algorithm name.
     pub(super) fn from_name(name: &str) -> Option<Self> {
         use Family::{Ecdsa, Ed25519, Hmac, Rsa};
         let methods = [
@@ -143,14 +145,14 @@ impl Method {
             .map(|(name, family)| Self { name, family })
     }
 
-    /// Its name in the header of a token.
+    /// Returns the name used in a token's `alg` header.
     pub(super) fn name(&self) -> &'static str {
         self.name
     }
 }
 
 impl Keys {
-    /// The keys in these files; for HMAC the private one is the secret itself.
+    /// Parses the contents of the key files. For HMAC, `private` is the raw shared secret.
     pub(super) fn load(
         method: Method,
         public: Option<&[u8]>,
@@ -201,7 +203,7 @@ impl Keys {
                 .map(|signature| signature.as_ref().to_vec())
                 .map_err(|_| IssueError::SigningFailed),
             (PrivateKey::Ed25519(pair), _) => Ok(pair.sign(text).as_ref().to_vec()),
-            (PrivateKey::Rsa(_), _) => unreachable!("keys are loaded for their method"),
+            (PrivateKey::Rsa(_), _) => unreachable!("an RSA key is loaded only for an RSA method"),
         }
     }
 
@@ -211,7 +213,7 @@ impl Keys {
                 (Family::Hmac(_), Some(PrivateKey::Hmac(key))) => {
                     return hmac::verify(key, text, signature).is_ok();
                 }
-                (Family::Hmac(_), _) => unreachable!("HMAC has a secret"),
+                (Family::Hmac(_), _) => unreachable!("loading HMAC keys requires a secret"),
                 (Family::Rsa(_, parameters), _) => parameters,
                 (Family::Ecdsa(_, algorithm), _) => algorithm,
                 (Family::Ed25519, _) => &signature::ED25519,
@@ -252,7 +254,7 @@ fn load_private(method: Method, pem: &[u8]) -> Result<PrivateKey, KeyError> {
             EcdsaKeyPair::from_private_key_der(algorithm, der).map(PrivateKey::Ecdsa)
         }
         Family::Ed25519 => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(PrivateKey::Ed25519),
-        Family::Hmac(_) => unreachable!("returned above"),
+        Family::Hmac(_) => unreachable!("HMAC keys were handled before parsing PEM"),
     }
     .map_err(|error| unreadable(&error))
 }
@@ -266,7 +268,7 @@ fn load_public(method: Method, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
     let info =
         SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(|error| unreadable(error.to_string()));
     let info = match info {
-        // As in etcd, only these two may also stand in a certificate.
+        // As in etcd, an RSA or ECDSA public key may also be given as a certificate.
         Err(no_key) if matches!(method.family, Family::Rsa(..) | Family::Ecdsa(..)) => {
             let certificate = CertificateDer::from_pem_slice(pem).map_err(|_| no_key)?;
             let info = key_in_certificate(&certificate).map(<[u8]>::to_vec);
@@ -277,7 +279,8 @@ fn load_public(method: Method, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
     subject_public_key(&info).ok_or_else(|| unreadable("the file is not a valid public key".into()))
 }
 
-/// The SubjectPublicKeyInfo of an X.509 certificate: what follows the subject.
+/// Returns the part of an X.509 certificate that follows the subject, which starts with the
+/// SubjectPublicKeyInfo.
 fn key_in_certificate(certificate: &[u8]) -> Option<&[u8]> {
     let (certificate, _) = read_der(0x30, certificate)?;
     let (mut rest, _) = read_der(0x30, certificate)?;
@@ -293,16 +296,17 @@ fn key_in_certificate(certificate: &[u8]) -> Option<&[u8]> {
     Some(rest)
 }
 
-/// The bits of a SubjectPublicKeyInfo: a sequence of an algorithm identifier and a bit string.
+/// Extracts the raw key from a SubjectPublicKeyInfo, which is a DER sequence of an algorithm
+/// identifier and a bit string.
 fn subject_public_key(info: &[u8]) -> Option<Vec<u8>> {
     let (sequence, _) = read_der(0x30, info)?;
     let (_algorithm, rest) = read_der(0x30, sequence)?;
     let (bits, _) = read_der(0x03, rest)?;
-    // The first byte counts unused bits.
+    // The first byte of a DER bit string is the number of unused bits, which must be 0.
     bits.strip_prefix(&[0]).map(<[u8]>::to_vec)
 }
 
-/// The content of the value with this tag, and what comes after it.
+/// Parses one DER value with the given tag. Returns its contents and the remaining input.
 fn read_der(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = bytes.strip_prefix(&[tag])?;
     let (first, rest) = rest.split_first()?;
@@ -327,7 +331,7 @@ impl fmt::Debug for Method {
     }
 }
 
-/// Never shows a key.
+/// Omits the key material, so that it never reaches logs.
 impl fmt::Debug for Keys {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter

@@ -1,8 +1,10 @@
-//! The configuration file: YAML, and so JSON too, with etcd's keys.
+//! Reads etcd's configuration file, in YAML or JSON.
 //!
-//! A key is a flag's name, but for the groups that etcd nests (`client-transport-security.cert-file`). A value is read
-//! as its flag wants it, whether it is quoted or not: durations are whole numbers of nanoseconds or `10m`, lists are
-//! lists or have commas. A key without a value leaves the default; of a key given twice, the last one counts.
+//! Keys are flag names, except in the groups that etcd nests, such as
+//! `client-transport-security.cert-file`. Each value is parsed by its flag's type, whether or not
+//! it is quoted. A duration is integer nanoseconds or a string like `10m`, and a list is a sequence
+//! or a comma-separated string. A key without a value keeps its default. If a key repeats, the last
+//! value wins.
 
 mod yaml;
 
@@ -19,7 +21,7 @@ use super::legacy::{LegacyFlag, find_legacy};
 use super::notice::Notice;
 use super::settings::{Settings, Value};
 
-/// etcd reads these from the command line alone.
+/// Flags for which etcd has no configuration file key.
 const NOT_IN_FILES: [&str; 7] = [
     "raft-read-timeout",
     "raft-write-timeout",
@@ -30,7 +32,7 @@ const NOT_IN_FILES: [&str; 7] = [
     "version",
 ];
 
-/// The nested keys: group, key in it, flag.
+/// The nested keys, as (group, key within the group, flag name).
 const NESTED: [(&str, &str, &str); 33] = [
     ("client-transport-security", "cert-file", "cert-file"),
     ("client-transport-security", "key-file", "key-file"),
@@ -151,7 +153,7 @@ const NESTED: [(&str, &str, &str); 33] = [
     ),
 ];
 
-/// The settings of the file at `path`, which replace all others.
+/// Reads the settings from the file at `path`. They replace all flags and environment variables.
 pub(super) fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
     let bytes = std::fs::read(Path::new(path)).map_err(|error| format!("open {path}: {error}"))?;
     let text = decode(&bytes).map_err(|error| format!("{path}: {error}"))?;
@@ -186,7 +188,8 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
     Ok(settings)
 }
 
-/// Text from web pages has spaces that look like any other.
+/// Returns the number of the first line with a non-breaking space, which is common in text copied
+/// from web pages.
 fn line_with_non_breaking_space(text: &str) -> Option<usize> {
     let found = text.lines().position(|line| line.contains('\u{a0}'));
     found.map(|line| line + 1)
@@ -214,7 +217,7 @@ fn add_group(
                 "keys in the configuration file must be strings",
             ));
         };
-        // Go takes keys in any letter case.
+        // Go's JSON decoder matches keys case-insensitively.
         let key = key.to_ascii_lowercase();
         let path = if group.is_empty() {
             key.clone()
@@ -227,7 +230,7 @@ fn add_group(
         if is_group && !is_null(value) {
             add_group(&path, value, settings, notices)?;
         } else if is_null(value) {
-            // The default stays.
+            // A null value keeps the default.
         } else if let Some(flag) = flag_for_key(group, &key) {
             let value =
                 read_value(&path, flag, value).map_err(|reason| error_at(value, &reason))?;
@@ -266,7 +269,7 @@ fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
     }
 }
 
-/// A key of older versions.
+/// Records the value of a legacy key from an older etcd version.
 fn add_legacy_key(
     path: &str,
     legacy: &'static LegacyFlag,
@@ -296,7 +299,7 @@ fn is_null(node: &Node) -> bool {
     matches!(node.data, Data::Null)
 }
 
-/// Reads a value of `flag`; none if the default stays.
+/// Parses `node` as a value of `flag`. Returns `None` to keep the default.
 fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Value>, String> {
     let texts = match &node.data {
         Data::Sequence(items) => {
@@ -368,7 +371,8 @@ fn read_text(path: &str, flag: &'static Flag, text: &str) -> Result<Option<Value
     Ok(Some(value))
 }
 
-/// A whole number in any way in which YAML or Go write one. Helm writes large ones as `8.589934592e+09`.
+/// Parses an integer in any YAML or Go notation, including floats: Helm renders large integers like
+/// `8.589934592e+09`.
 fn parse_integer(text: &str) -> Option<i128> {
     // YAML 1.1 allows underscores anywhere after the first character.
     let text = match text.starts_with('_') {
@@ -386,12 +390,12 @@ fn parse_integer(text: &str) -> Option<i128> {
         return None;
     }
     let number = digits.parse::<f64>().ok()?;
-    // Beyond, not every whole number is one of these.
+    // Above 2^53, an `f64` cannot represent every integer.
     let is_exact = number.fract() == 0.0 && number <= 9_007_199_254_740_992.0;
     is_exact.then_some(sign * number as i128)
 }
 
-/// The words that YAML 1.1, which etcd reads, takes for truth values, and those that flags take.
+/// Parses a boolean in YAML 1.1 syntax, which etcd uses, or in command-line syntax.
 fn parse_yaml_1_1_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "y" | "yes" | "on" => Some(true),

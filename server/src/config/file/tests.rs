@@ -1,3 +1,5 @@
+//! Tests of the configuration file parser, including its compatibility with etcd's YAML handling.
+
 use super::super::checks::Origin;
 use super::super::flags::FLAGS;
 use super::super::{Config, Outcome, parse as parse_arguments, texts};
@@ -47,7 +49,7 @@ watch-progress-notify-interval: 60000000000
         assert_eq!(
             texts(&config.advertise_client_urls),
             ["http://localhost:2379"],
-            "not required in a file"
+            "a file may set listen URLs without advertise URLs"
         );
         assert_eq!(
             (config.log.outputs.len(), config.cors.as_slice()),
@@ -111,7 +113,7 @@ fn type_errors_report_the_key_and_line() {
             "- a",
             "invalid configuration file: expected a mapping of keys to values (line 1)",
         ),
-        // A space that does not break, from a web page.
+        // A non-breaking space, as copied from a web page.
         (
             "name:\u{a0}a",
             "invalid configuration file: expected a mapping of keys to values (line 1)",
@@ -132,7 +134,7 @@ fn type_errors_report_the_key_and_line() {
     );
 }
 
-/// Each as etcd 3.7.4 reads it, unless it refuses it.
+/// Wherever etcd 3.7.4 accepts one of these notations, it parses the same value.
 #[test]
 fn equivalent_notations_parse_to_the_same_value() {
     let quota = |text: &str| {
@@ -249,7 +251,7 @@ fn merges_tags_and_documents_are_read_as_by_etcd() {
     }
 }
 
-/// etcd rejects these.
+/// etcd rejects these inputs, but they are valid YAML 1.2.
 #[test]
 fn tabs_that_yaml_1_2_allows_are_accepted() {
     for text in ["\t# why\nname: m1", "name: 'm1'\n\t\n"] {
@@ -287,7 +289,7 @@ proptest::proptest! {
     }
 }
 
-/// The file of rke2 has these.
+/// RKE2's generated configuration file uses legacy keys like these.
 #[test]
 fn legacy_keys_are_accepted_with_a_warning() {
     let mut notices = Vec::new();

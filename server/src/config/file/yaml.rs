@@ -1,7 +1,7 @@
-//! Parses YAML into a tree whose aliases, merge keys and duplicate keys are resolved as in etcd.
+//! Parses YAML into a tree, resolving aliases, merge keys and duplicate keys as etcd does.
 //!
-//! A file is read as YAML 1.2 if possible. etcd's parser is a port of libyaml, which accepts more,
-//! such as unindented lines inside brackets and quotes. So a port of libyaml reads the other files.
+//! A strict YAML 1.2 parser runs first. etcd uses a port of libyaml, which also accepts input such
+//! as unindented lines inside brackets and quotes, so a Rust port of libyaml is the fallback.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -27,15 +27,15 @@ pub(super) struct Node {
 #[derive(Clone, Debug)]
 pub(super) enum Data {
     Null,
-    /// The text as written. The flag decides its type: `name: 1.10` is not a number.
+    /// The unparsed text. The flag determines the type, so `name: 1.10` is not read as a number.
     Scalar(Rc<str>),
     Sequence(Rc<[Node]>),
-    /// Pairs with distinct keys.
+    /// Key-value pairs with distinct keys.
     Mapping(Rc<[(Node, Node)]>),
 }
 
 impl Node {
-    /// The text of a scalar.
+    /// Returns the text if this node is a scalar.
     pub(super) fn text(&self) -> Option<&str> {
         match &self.data {
             Data::Scalar(text) => Some(text),
@@ -44,7 +44,7 @@ impl Node {
     }
 }
 
-/// The first document, or `None` if there is none. Later documents are ignored.
+/// Parses the first document, or returns `None` if there is none. Later documents are ignored.
 pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
     match parse_strict(text) {
         Err(_) if !has_tag_before_comma(text) => parse_libyaml(text),
@@ -52,7 +52,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
     }
 }
 
-/// libyaml-safer panics on text such as `[!tag, a]`.
+/// Detects input such as `[!tag, a]`, on which libyaml-safer panics.
 fn has_tag_before_comma(text: &str) -> bool {
     text.match_indices('!').any(|(index, _)| {
         let word = text[index..].split_whitespace().next().unwrap_or_default();
@@ -62,7 +62,8 @@ fn has_tag_before_comma(text: &str) -> bool {
 
 fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
     use libyaml::EventData as Event;
-    // libyaml-safer panics if the text ends in the middle of a block scalar's line.
+    // Append a newline, because libyaml-safer panics if the input ends within a line of a block
+    // scalar.
     let terminated = format!("{text}\n");
     let mut parser = libyaml::Parser::new();
     parser.set_input(terminated.as_bytes());
@@ -82,7 +83,7 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
                 ..
             } => {
                 let is_plain = style == libyaml::ScalarStyle::Plain;
-                // Such a block scalar must not keep the line break that was added.
+                // Remove the appended newline from a block scalar that ends the input.
                 let is_last = event.end_mark.index > text.len() as u64;
                 let lacks_newline = is_last && !text.trim_end_matches(' ').ends_with(['\n', '\r']);
                 let value = value
@@ -98,7 +99,8 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
             Event::SequenceEnd => tree.close(false),
             Event::MappingEnd => tree.close(true),
             Event::StreamStart { .. } | Event::DocumentStart { .. } => Ok(()),
-            // etcd silently drops every setting from here on, which may include those for TLS.
+            // etcd silently ignores the rest of such a file, which may hold TLS settings. Report an
+            // error instead.
             Event::DocumentEnd { implicit: true } if parser.parse().is_err() => Err(
                 "unexpected text after the settings; use the same indentation for all top-level \
                  keys"
@@ -112,7 +114,7 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
 
 fn parse_strict(text: &str) -> Result<Option<Node>, String> {
     use saphyr::Event;
-    // This parser numbers anchors, and 0 is none.
+    // saphyr identifies anchors by number, and uses 0 for no anchor.
     let name = |id: usize| (id != 0).then(|| id.to_string());
     let mut tree = Builder::default();
     for event in saphyr::Parser::new_from_str(text) {
@@ -145,7 +147,8 @@ struct Builder {
     root: Option<Node>,
 }
 
-/// A sequence or mapping whose end has not been reached. Keys and values alternate.
+/// A sequence or mapping that is still being parsed. In a mapping, `items` alternates between keys
+/// and values.
 struct Collection {
     line: usize,
     anchor: Option<String>,
@@ -205,7 +208,7 @@ impl Builder {
     }
 
     fn add(&mut self, node: Node, anchor: Option<String>) -> Result<(), String> {
-        // Aliases nest values without nesting the text.
+        // Check the depth here too, because aliases can build a deep tree from flat text.
         check_depth(node.depth)?;
         if let Some(anchor) = anchor {
             self.anchors.insert(anchor, node.clone());
@@ -227,7 +230,8 @@ fn check_depth(depth: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// The pairs of a mapping. A later key replaces an earlier one, also if it comes from a merge.
+/// Builds a mapping's key-value pairs. A later key replaces an earlier one, even if the later key
+/// comes from a `<<` merge.
 fn pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, String> {
     let mut pairs: Vec<(Node, Node)> = Vec::new();
     let mut insert = |key: &Node, value: &Node| {

@@ -1,16 +1,21 @@
-//! Turns: how long one connection works before the others of its event loop go on.
+//! Cooperative fair scheduling of the connections on one event loop.
+//!
+//! A connection runs for at most one quantum at a time. Its class (see `classifier`) determines how
+//! it gets the next one:
 //!
 //! ```text
-//!   woken ─┬─ modest, or busy alone ───────────────────────► a turn at once
-//!          ├─ a stranger ─────────► the queue of strangers ─► a turn
-//!          ├─ its last turn was full ─┬► the queue of long ones ─┬► a turn
-//!          └─ busy beside modest ones ┘                          └► a turn in slices, and the others go between them
+//! bulk, while interactive ones are active ─► bulk queue ─► quantum split into time slices
+//! previous quantum was fully used ─────────► bulk queue ─► quantum
+//! new ─────────────────────────────────────► new queue ──► quantum
+//! otherwise ─────────────────────────────────────────────► quantum, immediately
 //! ```
 //!
-//! A queue lets one go at a time, each after everything else that is ready, and what arrives meanwhile. A client that
-//! always has more to say would otherwise keep its thread for megabytes of frames, and a thousand that say a byte each
-//! would all go before the next call. What a turn in slices asks and answers still leaves together, at its end. Nothing is
-//! refused here.
+//! Each queue admits one connection at a time, after all other ready tasks and new IO events.
+//! Otherwise, a client that sends continuously would occupy the thread for megabytes of frames, and
+//! a thousand new connections that each send one byte would all run before the next RPC.
+//!
+//! Other tasks run between time slices. The requests and writes of a time-sliced quantum are still
+//! sent as one batch, when the quantum ends. The scheduler never rejects a request.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -27,43 +32,47 @@ use tokio::time::Instant;
 use super::EventLoop;
 use super::classifier::{Classifier, ConnectionClass};
 
-/// What a connection may do at once. Shorter turns cost speed, since less of it leaves together.
+/// How long a connection may run before it must yield. A shorter quantum lowers throughput, because
+/// batches get smaller.
 pub(crate) const QUANTUM: Duration = Duration::from_micros(250);
 
-/// What a modest connection waits for a busy one, besides the call that this one is in the middle of.
+/// How long a bulk connection may delay an interactive one, in addition to finishing its current
+/// RPC.
 const TIME_SLICE: Duration = Duration::from_micros(20);
 
-/// Looks at the clock that find a slice young: enough to reach one piece of work, however slow the machine is.
+/// The number of deadline checks that always pass in a time slice, so that it makes progress even
+/// on a slow machine.
 const MIN_CHECKS_PER_SLICE: u32 = 3;
 
-/// How long turns are sliced after the call of a modest connection.
+/// How long bulk connections stay time-sliced after an interactive connection makes an RPC.
 const INTERACTIVE_WINDOW: Duration = Duration::from_millis(100);
 
-/// How often one that gives way waits for the tick: a call needs it twice, and those of others may without end.
+/// How many extra times a connection yields for a pending tick. One RPC needs two ticks, and
+/// without a bound other connections could keep the tick busy forever.
 const TICK_WAITS_MAX: usize = 3;
 
-/// Whose turn it is on one event loop.
+/// The scheduling state of one event loop.
 pub(super) struct Scheduler {
-    /// When the turn or the slice of the connection that runs is over.
+    /// The end of the running connection's quantum or time slice.
     deadline: Cell<Instant>,
-    /// Whether a slice runs.
+    /// Whether the running connection is in a time slice.
     is_slice: Cell<bool>,
-    /// What it has left of [`FREE_LOOKS`].
+    /// How many of the [`MIN_CHECKS_PER_SLICE`] deadline checks remain in this time slice.
     free_checks: Cell<u32>,
-    /// Calls that the connection which runs has made.
+    /// The number of RPCs that the running connection has started in this poll.
     calls: Cell<u32>,
-    /// Until when a modest connection is expected to call again.
+    /// The time until which an interactive connection is considered active.
     interactive_until: Cell<Instant>,
-    /// Which stranger goes on next.
+    /// Admits one new connection at a time.
     new_queue: Arc<Semaphore>,
-    /// Which connection goes on next of those with much to say: one at a time.
+    /// Admits one bulk connection at a time.
     bulk_queue: Arc<Semaphore>,
-    /// Which page is made next: one at a time.
+    /// Admits one request for an HTTP endpoint at a time.
     http_queue: Arc<Semaphore>,
-    /// Which large answer is encoded: one at a time.
+    /// Admits one large response at a time for encoding.
     encoding_queue: Arc<Semaphore>,
-    /// Where the calls of the connection that runs wait for each other before they wait for those of others: a client may
-    /// ask for thousands of pages at once.
+    /// The running connection's own queue. Its requests pass through it before they join a shared
+    /// queue, so a client with thousands of concurrent requests occupies only one position there.
     connection_queue: RefCell<Arc<Semaphore>>,
 }
 
@@ -86,7 +95,8 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// Whether what is asked and written now waits for the end of a turn in slices.
+    /// Returns whether a time slice is running, in which case requests and writes are deferred
+    /// until its quantum ends.
     pub(super) fn is_slice(&self) -> bool {
         self.is_slice.get()
     }
@@ -95,7 +105,7 @@ impl Scheduler {
         now < self.interactive_until.get()
     }
 
-    /// Whether the connection that runs has worked for long enough.
+    /// Returns whether the running connection has used up its quantum or time slice.
     fn is_expired(&self) -> bool {
         if let Some(left) = self.free_checks.get().checked_sub(1) {
             self.free_checks.set(left);
@@ -104,7 +114,8 @@ impl Scheduler {
         Instant::now() >= self.deadline.get()
     }
 
-    /// The first place in one of the queues, for the connection that runs now, whatever awaits it.
+    /// Returns a future that acquires the running connection's own queue and then `queue`. The
+    /// connection is determined by this call, so any task may await the future.
     fn acquire(
         &self,
         queue: &Arc<Semaphore>,
@@ -119,18 +130,19 @@ impl Scheduler {
     }
 }
 
-/// The first place in a queue of the event loop, and in that of the own connection.
+/// The permits for a connection's own queue and for one of the event loop's shared queues.
 pub(crate) type QueuePermit = [OwnedSemaphorePermit; 2];
 
 async fn acquire_permit(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
     let permit = queue.acquire_owned().await;
-    permit.expect("it is never closed")
+    permit.expect("the semaphore is never closed")
 }
 
-/// Waits until it is this page's turn.
+/// Waits until a request for an HTTP endpoint may be served. Connections are served in round-robin
+/// order.
 pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
-    // By a task of its own: a connection that always has more to say sees to its calls late, and would keep all pages
-    // waiting that come after its own.
+    // Wait in a separate task. A bulk connection polls its requests late, so it would hold the
+    // permit for long and block all requests queued behind it.
     let scheduler = &event_loop.local().scheduler;
     let permit = scheduler.acquire(&scheduler.http_queue);
     let mut task = JoinSet::new();
@@ -139,11 +151,11 @@ pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
         yield_to_io().await;
         drop(permit);
     });
-    // A page that is given up before does not wait any more.
+    // If the request is canceled, dropping the `JoinSet` aborts the task and leaves the queue.
     task.join_next().await;
 }
 
-/// Waits until no other large answer of this event loop is being encoded.
+/// Waits for the permit to encode a large response. Each event loop encodes only one at a time.
 pub(crate) fn acquire_encoding_permit(
     event_loop: &EventLoop,
 ) -> impl Future<Output = QueuePermit> + Send + 'static {
@@ -151,7 +163,7 @@ pub(crate) fn acquire_encoding_permit(
     scheduler.acquire(&scheduler.encoding_queue)
 }
 
-/// Runs a connection in turns.
+/// Runs `connection` under the event loop's scheduler, one quantum at a time.
 pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: F) -> F::Output {
     let mut connection = pin!(connection);
     let mut scheduled = ScheduledConnection {
@@ -179,29 +191,30 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
         drop(permit);
         match outcome {
             Poll::Ready(output) => return output,
-            // A task that was woken while it ran is polled once more. That is not to be taken for its next turn.
+            // A task that is woken while it runs is polled again. Absorb that poll, so that it does
+            // not start the next quantum.
             Poll::Pending if scheduled.end_quantum() => yield_to_ready().await,
             Poll::Pending => suspend_once(|_| ()).await,
         }
     }
 }
 
-/// The connection that runs has made a call.
+/// Records that the running connection has started an RPC.
 pub(crate) fn count_call(event_loop: &EventLoop) {
     let calls = &event_loop.local().scheduler.calls;
     calls.set(calls.get().saturating_add(1));
 }
 
-/// What one connection has at its event loop.
+/// The scheduling state of one connection.
 struct ScheduledConnection {
     event_loop: EventLoop,
     connection_queue: Arc<Semaphore>,
     classifier: Classifier,
-    /// Of its present turn, or of its last one.
+    /// The usage of the current quantum or, between quanta, of the previous one.
     usage: QuantumUsage,
 }
 
-/// What a connection has made of a turn.
+/// The time that a connection used, and the number of RPCs that it started, in one quantum.
 #[derive(Default)]
 struct QuantumUsage {
     time: Duration,
@@ -209,7 +222,8 @@ struct QuantumUsage {
 }
 
 impl ScheduledConnection {
-    /// Gives its place, if it had to queue, and whether the turn is in slices.
+    /// Waits until the connection may run. Returns its permit if it had to queue, and whether the
+    /// quantum is time-sliced.
     async fn wait_for_quantum(&mut self) -> (Option<OwnedSemaphorePermit>, bool) {
         let (queue, is_sliced) = self.plan_quantum();
         let Some(queue) = queue else {
@@ -233,7 +247,8 @@ impl ScheduledConnection {
         (queue.cloned(), is_sliced)
     }
 
-    /// Polls it once; the turn goes on if that was a slice, and there is more to do and time for it.
+    /// Polls the connection once. Returns `Continue` if it used up a time slice and its quantum has
+    /// time left.
     fn run<F: Future>(
         &mut self,
         connection: Pin<&mut F>,
@@ -262,10 +277,11 @@ impl ScheduledConnection {
         ControlFlow::Break(polled)
     }
 
-    /// Notes what came of the turn; whether it was a full one.
+    /// Updates the connection's class after a quantum. Returns whether the quantum was fully used.
     fn end_quantum(&mut self) -> bool {
         let scheduler = &self.event_loop.local().scheduler;
-        // As good as now for what counts in tenths of a second.
+        // Use the deadline as the current time to avoid reading the clock. The intervals below are
+        // at least 100 ms, so the error is negligible.
         let now = scheduler.deadline.get();
         let was_full = self.usage.time >= QUANTUM;
         self.classifier
@@ -277,7 +293,8 @@ impl ScheduledConnection {
     }
 }
 
-/// Lets everything else go first, and modest connections have the answers that there are.
+/// Yields to all other tasks. While an interactive connection is active, also waits for pending
+/// ticks, so that its responses are sent first.
 async fn yield_to_interactive(event_loop: &EventLoop) {
     let must_wait = || {
         let local = event_loop.local();
@@ -291,7 +308,8 @@ async fn yield_to_interactive(event_loop: &EventLoop) {
     }
 }
 
-/// Runs a part of a connection, which begins nothing more when the connection's turn is over.
+/// Wraps one of a connection's futures so that it is not polled after the connection's quantum or
+/// time slice has expired.
 pub(crate) fn preemptible(
     event_loop: EventLoop,
     future: impl Future<Output = ()> + Send + 'static,
@@ -300,7 +318,8 @@ pub(crate) fn preemptible(
     Preemptible { event_loop, future }
 }
 
-/// See [`in_turn`]. An `async fn` would hold the part twice, and copy it when it is first polled.
+/// The future returned by [`preemptible`]. An `async fn` would store the inner future twice, and
+/// copy it on the first poll.
 pub(crate) struct Preemptible {
     event_loop: EventLoop,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -317,7 +336,8 @@ impl Future for Preemptible {
     }
 }
 
-/// Whether the turn is over. The task then is woken for its next one; its parts keep their order.
+/// Returns whether the running connection's quantum or time slice has expired. If so, wakes the
+/// task so that it runs again. Its futures resume in their original order.
 pub(crate) fn poll_expired(event_loop: &EventLoop, context: &mut Context<'_>) -> bool {
     let is_expired = event_loop.local().scheduler.is_expired();
     if is_expired {
@@ -326,12 +346,12 @@ pub(crate) fn poll_expired(event_loop: &EventLoop, context: &mut Context<'_>) ->
     is_expired
 }
 
-/// Lets everything that is ready now go first.
+/// Yields to the tasks that are already ready, without polling for IO events.
 pub(crate) async fn yield_to_ready() {
     suspend_once(|context| context.waker().wake_by_ref()).await;
 }
 
-/// Lets everything else go first: also what the operating system has to tell of.
+/// Yields to all ready tasks, and to those that new IO events make ready.
 #[cfg(not(madsim))]
 pub(crate) async fn yield_to_io() {
     suspend_once(|context| {
@@ -342,16 +362,16 @@ pub(crate) async fn yield_to_io() {
 }
 
 #[cfg(madsim)]
-pub(crate) async fn pass() {
+pub(crate) async fn yield_to_io() {
     yield_to_ready().await;
 }
 
-/// Does something with the task's context, without waiting.
+/// Calls `work` with the current task's context, without suspending.
 async fn with_context<T>(mut work: impl FnMut(&mut Context<'_>) -> T) -> T {
     poll_fn(|context| Poll::Ready(work(context))).await
 }
 
-/// Waits once, for what was asked to wake it.
+/// Suspends the task once. `register` receives the context first, so that it can arrange a wakeup.
 async fn suspend_once(mut register: impl FnMut(&mut Context<'_>)) {
     let mut is_registered = false;
     poll_fn(|context| {

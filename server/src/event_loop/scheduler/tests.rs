@@ -1,4 +1,4 @@
-//! Who goes before whom.
+//! Tests the order in which the scheduler runs connections.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,11 +16,11 @@ struct Trace(Arc<Mutex<Vec<&'static str>>>);
 
 impl Trace {
     fn write(&self, label: &'static str) {
-        self.0.lock().expect("nobody panics").push(label);
+        self.0.lock().unwrap().push(label);
     }
 
     fn read(&self) -> Vec<&'static str> {
-        self.0.lock().expect("nobody panics").clone()
+        self.0.lock().unwrap().clone()
     }
 }
 
@@ -34,8 +34,8 @@ async fn greedy_connection_yields_after_each_quantum() {
         let greedy = poll_fn(move |context| {
             while !poll_expired(&here, context) {}
             trace.write("greedy");
-            // After it has asked for its own next turn.
-            arrive.send(()).expect("the other one listens");
+            // Wake the other task only after this one has rescheduled itself.
+            arrive.send(()).unwrap();
             quanta += 1;
             if quanta == 3 {
                 return Poll::Ready(());
@@ -52,8 +52,8 @@ async fn greedy_connection_yields_after_each_quantum() {
             }
         }
     });
-    greedy.await.expect("it ends");
-    other.await.expect("it ends");
+    greedy.await.unwrap();
+    other.await.unwrap();
     assert_eq!(trace.read(), ["greedy", "other"].repeat(3));
 }
 
@@ -65,7 +65,8 @@ async fn other_tasks_run_between_full_quanta() {
     }
 }
 
-/// So many connections that always have more to say, and one task that looks in.
+/// Runs `greedy` connections that use every quantum in full, and asserts that another task runs
+/// between their quanta.
 async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
     let trace = Trace::default();
     let tasks: Vec<_> = (0..greedy)
@@ -76,8 +77,9 @@ async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
                 let event_loop = event_loop.clone();
                 move |context| {
                     while !poll_expired(&event_loop, context) {}
-                    // It cannot be known before its first turn that it will be a long one.
-                    trace.write(if quanta == 0 { "stranger" } else { "greedy" });
+                    // The scheduler cannot know that a connection is greedy before its first
+                    // quantum.
+                    trace.write(if quanta == 0 { "new" } else { "greedy" });
                     quanta += 1;
                     if quanta == 4 {
                         return Poll::Ready(());
@@ -98,7 +100,7 @@ async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
         }
     });
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.unwrap();
     }
     other.abort();
     let entries = trace.read();
@@ -136,7 +138,7 @@ async fn bulk_connections_do_not_block_the_http_queue() {
     let before = quanta.load(Ordering::Relaxed);
     run_scheduled(event_loop.clone(), http_request(&event_loop)).await;
     let waited = quanta.load(Ordering::Relaxed) - before;
-    assert!(waited <= 4 * BULK_CONNECTIONS, "{waited} turns");
+    assert!(waited <= 4 * BULK_CONNECTIONS, "{waited} quanta");
 }
 
 #[tokio::test]
@@ -164,9 +166,7 @@ async fn preempted_calls_resume_in_order() {
         }
         Poll::Pending
     });
-    tokio::spawn(run_scheduled(event_loop, all))
-        .await
-        .expect("it ends");
+    tokio::spawn(run_scheduled(event_loop, all)).await.unwrap();
     assert_eq!(trace.read(), ["first", "second", "third", "fourth"]);
 }
 
@@ -187,7 +187,7 @@ async fn no_call_starts_after_the_quantum_expires() {
     let connection = tokio::spawn({
         let trace = trace.clone();
         let connection = poll_fn(move |context| {
-            trace.write("turn");
+            trace.write("quantum");
             loop {
                 match calls.poll_next_unpin(context) {
                     Poll::Ready(Some(())) => {}
@@ -198,19 +198,19 @@ async fn no_call_starts_after_the_quantum_expires() {
         });
         run_scheduled(event_loop, connection)
     });
-    connection.await.expect("it ends");
-    // A turn may find nothing to do.
+    connection.await.unwrap();
+    // Ignore quanta in which no call ran.
     let mut entries = trace.read();
-    entries.dedup_by(|next, one| *next == "turn" && *one == "turn");
-    assert_eq!(entries, ["turn", "call", "turn", "call"]);
+    entries.dedup_by(|next, one| *next == "quantum" && *one == "quantum");
+    assert_eq!(entries, ["quantum", "call", "quantum", "call"]);
 }
 
-/// Takes so long, on a clock that stands otherwise.
+/// Simulates CPU work by advancing the paused clock.
 fn work_for(time: Duration) {
     let _ = tokio::time::advance(time).now_or_never();
 }
 
-/// A connection that makes so many calls, and then does something else.
+/// Runs a connection that records `calls` RPCs, which sets its class, and then awaits `then`.
 async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) -> F::Output {
     let connection = async {
         (0..calls).for_each(|_| count_call(&event_loop));
@@ -220,8 +220,9 @@ async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) ->
     run_scheduled(event_loop.clone(), connection).await
 }
 
-/// A busy connection that works for a turn and asks the node at its beginning, beside a task that always looks in. Gives
-/// how long that one waited at most, and whether the tick was due before the turn was over.
+/// Runs a bulk connection that makes a request and then works for one quantum, while another task
+/// keeps yielding. Returns that task's longest wait, and whether a tick became due before the
+/// quantum ended.
 async fn measure_bulk_connection(event_loop: &EventLoop) -> (Duration, bool) {
     let (here, mut left) = (event_loop.clone(), QUANTUM);
     let work = poll_fn(move |context| {
@@ -248,7 +249,7 @@ async fn measure_bulk_connection(event_loop: &EventLoop) -> (Duration, bool) {
         assert!(event_loop.local().is_tick_due());
         (longest, was_due)
     });
-    other.await.expect("it ends")
+    other.await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -273,16 +274,16 @@ async fn reads_are_capped_during_time_slices() {
         if has_interactive {
             after_calls(event_loop.clone(), 1, async {}).await;
         }
-        let (mut client, stream) = tokio::net::UnixStream::pair().expect("there are descriptors");
-        client.write_all(&sent).await.expect("there is room");
+        let (mut client, stream) = tokio::net::UnixStream::pair().unwrap();
+        client.write_all(&sent).await.unwrap();
         drop(client);
         let stream = quorate_net::rt::Stream::Unix(stream);
         let mut socket = CoalescingStream::new(event_loop.clone(), stream, None, None);
         let read = after_calls(event_loop, 100, async {
             let (mut pieces, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
-            let first = socket.read(&mut buffer).await.expect("it was sent");
+            let first = socket.read(&mut buffer).await.unwrap();
             let mut socket = socket.unread(buffer[..first].to_vec().into(), true);
-            while let length @ 1.. = socket.read(&mut buffer).await.expect("it ends well") {
+            while let length @ 1.. = socket.read(&mut buffer).await.unwrap() {
                 pieces.push(buffer[..length].to_vec());
             }
             pieces
@@ -306,15 +307,13 @@ async fn interactive_connection_runs_before_new_ones() {
             trace.write(name);
         }))
     };
-    let mut tasks: Vec<_> = (0..NEW_CONNECTIONS)
-        .map(|_| connect("stranger", 0))
-        .collect();
+    let mut tasks: Vec<_> = (0..NEW_CONNECTIONS).map(|_| connect("new", 0)).collect();
     tasks.push(connect("client", 1));
-    // The clock goes on when all wait.
+    // The paused clock advances only once all tasks are blocked.
     tokio::time::sleep(QUANTUM).await;
     drop(senders);
     for task in tasks {
-        task.await.expect("it ends");
+        task.await.unwrap();
     }
     let entries = trace.read();
     assert_eq!(entries.len(), NEW_CONNECTIONS + 1);

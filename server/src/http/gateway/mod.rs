@@ -1,12 +1,12 @@
-//! The JSON gateway: etcd's gRPC calls as HTTP requests with JSON bodies below `/v3/`.
+//! The JSON gateway: transcodes HTTP requests under `/v3/` to gRPC calls.
 //!
-//! Owns the table of paths, the translation between JSON and gRPC and the shape of errors, which are those of etcd's
-//! gateway (grpc-gateway v2). Never answers a call itself: each one goes through the gRPC services like any other.
-//! Messages are translated by their descriptors, so that no message is named here.
+//! The routes, the JSON mapping and the error format match etcd's gateway (grpc-gateway v2). The
+//! gateway never serves a call itself; every call goes through the regular gRPC services.
+//! Transcoding uses protobuf reflection, so there is no per-message code.
 //!
 //! ```text
 //! POST /v3/kv/range {"key":"Zm9v"} ─► Transcoder ─► gRPC frames ─► Services
-//!           {"kvs":[...]}  ◄───────── one object, or a line {"result":...} for each message of a stream
+//!     {"kvs":[...]} ◄── one object, or one {"result":...} line per streamed message
 //! ```
 
 mod normalize;
@@ -35,21 +35,22 @@ use self::responses::JsonLines;
 use self::routes::ROUTES;
 use crate::rpc::Rpc;
 
-/// Headers with this prefix become metadata without it.
+/// HTTP headers with this prefix are forwarded as gRPC metadata, with the prefix removed.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// Says that a call came through the gateway: its certificate does not name a user.
+/// The metadata key that marks a call as coming from the gateway. The client certificate of such a
+/// call does not authenticate a user.
 const GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// The gRPC services, as the gateway calls them; cheap to clone.
+/// A type-erased handle through which the gateway calls the gRPC services. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Services(
     Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>,
 );
 
 impl Services {
-    /// Those that answer a call like this.
+    /// Wraps a function that serves one gRPC call.
     pub(crate) fn new<A>(handler: impl Fn(Request<Body>) -> A + Send + Sync + 'static) -> Self
     where
         A: Future<Output = Response<Body>> + Send + 'static,
@@ -58,27 +59,28 @@ impl Services {
     }
 }
 
-/// The paths below `/v3/` and how each is translated; cheap to clone.
+/// The JSON gateway's routing table, which maps each path under `/v3/` to a gRPC method. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Gateway {
     routes: Arc<Vec<(&'static str, Transcoder)>>,
 }
 
-/// How the messages of one call are translated.
+/// The descriptors needed to convert one gRPC method's messages to and from JSON.
 #[derive(Clone, Debug)]
 struct Transcoder {
-    /// The path of the gRPC call.
+    /// The path of the gRPC method.
     method: Uri,
     request: MessageDescriptor,
     response: MessageDescriptor,
-    /// Whether a client may send several requests.
+    /// Whether the method is client-streaming.
     streams_requests: bool,
-    /// Whether the server may send several responses.
+    /// Whether the method is server-streaming.
     streams_responses: bool,
 }
 
 impl Gateway {
-    /// The gateway to all services.
+    /// Creates a gateway with all of etcd's routes.
     pub fn new() -> Self {
         let pool = descriptors();
         let routes = ROUTES
@@ -89,12 +91,12 @@ impl Gateway {
         }
     }
 
-    /// Whether a path belongs to the gateway, known to it or not.
+    /// Returns whether `path` is under one of the gateway's prefixes, even if no route matches it.
     pub fn owns(path: &str) -> bool {
         path.starts_with("/v3/") || path.starts_with("/v3beta/")
     }
 
-    /// Answers a request whose path the gateway owns.
+    /// Handles a request for a gateway path by transcoding it to a gRPC call.
     pub(crate) async fn handle(
         &self,
         services: &Services,
@@ -128,7 +130,7 @@ impl Gateway {
         translate(transcoder, response).await
     }
 
-    /// Whether a path takes more than one request.
+    /// Returns whether `path` routes to a client-streaming method.
     #[cfg(not(madsim))]
     fn streams_requests(&self, path: &str) -> bool {
         self.find(path)
@@ -151,9 +153,9 @@ impl Default for Gateway {
 impl Transcoder {
     fn new(pool: &DescriptorPool, rpc: Rpc) -> Self {
         let descriptor = find_method(pool, rpc.service(), rpc.name())
-            .expect("every call of a route is described");
+            .expect("every routed method has a descriptor");
         Self {
-            method: Uri::try_from(rpc.path()).expect("a path"),
+            method: Uri::try_from(rpc.path()).expect("a gRPC method path is a valid URI"),
             request: descriptor.input(),
             response: descriptor.output(),
             streams_requests: descriptor.is_client_streaming(),
@@ -162,8 +164,8 @@ impl Transcoder {
     }
 }
 
-/// The deadline in the `Grpc-Timeout` header. Unlike gRPC, grpc-gateway allows a sign and any
-/// number of digits, and treats zero as no timeout.
+/// Parses the deadline in the `Grpc-Timeout` header. Unlike gRPC, grpc-gateway allows a sign and
+/// any number of digits, and treats zero as no timeout.
 fn deadline_of(headers: &HeaderMap) -> Result<Deadline, Status> {
     let Some(value) = headers.get(deadline::HEADER).filter(|it| !it.is_empty()) else {
         return Ok(Deadline::default());
@@ -180,7 +182,7 @@ fn deadline_of(headers: &HeaderMap) -> Result<Deadline, Status> {
     }
 }
 
-/// The metadata of the gRPC call.
+/// Builds the metadata of the gRPC call from the HTTP request headers.
 fn metadata(request_headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in request_headers {
@@ -203,7 +205,7 @@ fn metadata(request_headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// The HTTP answer for the answer of a service.
+/// Converts a gRPC response to an HTTP response with a JSON body.
 async fn translate(transcoder: &Transcoder, grpc_response: Response<Body>) -> Response<Body> {
     if let Some(status) = Status::from_header_map(grpc_response.headers())
         && status.code() != Code::Ok
@@ -226,7 +228,7 @@ async fn translate(transcoder: &Transcoder, grpc_response: Response<Body>) -> Re
     response
 }
 
-/// The answer to a call that failed before its first message.
+/// Builds the HTTP response for a call that failed before sending its first message.
 fn error_response(status: &Status, is_stream: bool) -> Response<Body> {
     let text = if is_stream {
         error_line(status)
@@ -239,12 +241,13 @@ fn error_response(status: &Status, is_stream: bool) -> Response<Body> {
     response
 }
 
-/// `google.rpc.Status` without details; zero values are left out, as everywhere.
+/// Formats a status as a JSON `google.rpc.Status`. The `details` field is empty and therefore
+/// omitted.
 fn error_object(status: &Status) -> serde_json::Value {
     serde_json::json!({"code": status.code() as i32, "message": status.message()})
 }
 
-/// An error as the last line of a stream.
+/// Formats a status as the final `{"error":...}` line of a streaming response.
 fn error_line(status: &Status) -> Bytes {
     format!("{}\n", serde_json::json!({"error": error_object(status)})).into()
 }
@@ -252,7 +255,7 @@ fn error_line(status: &Status) -> Bytes {
 fn http_code(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::Cancelled => StatusCode::from_u16(499).expect("three digits"),
+        Code::Cancelled => StatusCode::from_u16(499).expect("499 is a valid status code"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
         }

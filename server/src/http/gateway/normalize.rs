@@ -1,13 +1,13 @@
-//! Numbers and bytes as people's programs spell them. Go's library for JSON takes more spellings than ours: base64 with line
-//! breaks, as many tools make it; integers such as `1.0` and `"1e3"`. They are written as ours takes them.
+//! Normalizes JSON values that Go's protobuf JSON parser accepts but prost-reflect rejects: base64
+//! with line breaks, which many tools produce, and integers written as `1.0` or `"1e3"`.
 
 use prost_reflect::{Kind, MessageDescriptor};
 use serde_json::Value;
 
-/// No integer of 64 bits has more digits.
+/// The maximum number of decimal digits in a 64-bit integer.
 const DIGITS_MAX: usize = 20;
 
-/// Respells the fields of a message.
+/// Normalizes the bytes, enum and integer fields of a JSON message in place, recursively.
 pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
     let Value::Object(fields) = value else {
         return;
@@ -66,7 +66,8 @@ fn normalize_value(kind: &Kind, value: &mut Value) {
     }
 }
 
-/// Base64 without its line breaks. Go takes it as padded if its length with them says so.
+/// Removes line breaks from base64 text. Returns `None` if there are none, or if Go would reject
+/// the text: Go expects padding exactly when the length, including line breaks, is a multiple of 4.
 fn strip_line_breaks(text: &str) -> Option<String> {
     if !text.contains(['\r', '\n']) {
         return None;
@@ -81,7 +82,8 @@ fn strip_line_breaks(text: &str) -> Option<String> {
     is_legal.then_some(joined)
 }
 
-/// The digits of a number in JSON that is an integer and is not written as one.
+/// Rewrites a JSON number that has a fraction or an exponent, such as `1e3`, as a plain integer.
+/// Returns `None` if the text is already plain or is not an integer.
 fn normalize_integer(text: &str) -> Option<String> {
     if !text.contains(['.', 'e', 'E']) || text.contains(char::is_whitespace) {
         return None;
@@ -98,7 +100,7 @@ fn normalize_integer(text: &str) -> Option<String> {
     if digits.is_empty() {
         return Some("0".to_owned());
     }
-    // Where the point is, seen from the end of the digits.
+    // `shift` is the power of ten by which `digits` must be multiplied.
     let fraction = i64::try_from(fraction.trim_end_matches('0').len()).ok()?;
     let shift = exponent.parse::<i64>().ok()?.checked_sub(fraction)?;
     let digits = match usize::try_from(shift) {

@@ -1,4 +1,4 @@
-//! From JSON to gRPC frames: the body of a call as the services read it.
+//! Transcodes a JSON request body to gRPC frames.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -16,22 +16,23 @@ use tracing::debug;
 
 use super::{FRAME_HEADER_BYTES, normalize};
 
-/// The requests of one call, as the body of the gRPC call.
+/// A gRPC request body whose messages are transcoded from JSON.
 #[derive(Debug)]
 pub(super) struct RequestBody {
     descriptor: MessageDescriptor,
-    /// JSON that is not translated yet.
+    /// JSON that has been received but not yet transcoded.
     buffer: BytesMut,
-    /// A frame that was made before the body began to be read.
+    /// The already transcoded frame of a single-request call, returned by the first poll.
     ready: Option<Bytes>,
-    /// Where more JSON comes from.
+    /// The HTTP body that supplies more JSON, or `None` once it has ended.
     body: Option<Body>,
-    /// One request may not have more JSON than this.
+    /// The maximum size of one request's JSON.
     bytes_max: usize,
 }
 
 impl RequestBody {
-    /// As many requests as come, each as soon as it has come.
+    /// Creates the body of a client-streaming call. Each request is transcoded as soon as it is
+    /// complete.
     pub(super) fn streaming(descriptor: MessageDescriptor, body: Body, bytes_max: usize) -> Self {
         Self {
             descriptor,
@@ -42,7 +43,8 @@ impl RequestBody {
         }
     }
 
-    /// The only request of a call, read to its end. No body is an empty request.
+    /// Reads the whole HTTP body and transcodes it as the call's only request. An empty body is
+    /// treated as an empty message.
     pub(super) async fn unary(
         descriptor: MessageDescriptor,
         body: Body,
@@ -65,7 +67,7 @@ impl RequestBody {
         })
     }
 
-    /// Takes a whole request out of the buffer, if there is one.
+    /// Removes the first complete request from the buffer and returns it as a gRPC frame.
     fn take_request(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((frame, used)) = next_request(&self.descriptor, &self.buffer)? else {
             return Ok(None);
@@ -75,8 +77,9 @@ impl RequestBody {
     }
 }
 
-/// Reads a body to its end. Each piece is copied and let go at once: it may be one byte of a buffer of its own, and a client that
-/// sends its JSON byte by byte would otherwise hold thousands of times as much memory.
+/// Reads a whole body of at most `bytes_max` bytes. Each chunk is copied and dropped immediately,
+/// because even a one-byte chunk can pin a large buffer: a client that sent its JSON byte by byte
+/// would otherwise hold thousands of times more memory.
 pub(super) async fn read_all<B>(mut body: B, bytes_max: usize) -> Result<BytesMut, Status>
 where
     B: http_body::Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
@@ -101,7 +104,8 @@ impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    /// What cannot be read ends the stream of requests, as in etcd: the call goes on without more of them.
+    /// As in etcd, an invalid or oversized request ends the request stream without failing the
+    /// call.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -138,14 +142,15 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// The first request in `json` as a gRPC frame, and how many bytes of JSON it took; nothing when more are needed.
+/// Transcodes the first request in `json`. Returns the gRPC frame and the number of JSON bytes
+/// consumed, or `None` if the request is incomplete.
 pub(super) fn next_request(
     descriptor: &MessageDescriptor,
     json: &[u8],
 ) -> Result<Option<(Bytes, usize)>, Status> {
-    // Strangers are ignored, as by etcd's gateway.
+    // Ignore unknown fields, as etcd's gateway does.
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    // The values are cut apart first: an object that is not whole yet is no error.
+    // Parse a generic JSON value first, to tell an incomplete request from an invalid one.
     let mut values = Deserializer::from_slice(json).into_iter::<serde_json::Value>();
     let mut value = match values.next() {
         None => return Ok(None),
@@ -163,8 +168,8 @@ fn frame(message: &DynamicMessage) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
     frame.put_u8(0);
-    // A longer one was refused as JSON already, which is never shorter.
-    frame.put_u32(u32::try_from(length).expect("a request is below 4 GiB"));
+    // The length fits, because the size limit on the JSON also bounds the encoded message.
+    frame.put_u32(u32::try_from(length).expect("a request is smaller than 4 GiB"));
     message.encode_raw(&mut frame);
     frame.freeze()
 }

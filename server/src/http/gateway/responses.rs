@@ -1,4 +1,4 @@
-//! From gRPC frames to JSON: the body of an answer as HTTP clients read it.
+//! Transcodes a gRPC response body to JSON.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,13 +12,13 @@ use tonic::{Code, Status};
 
 use super::{FRAME_HEADER_BYTES, error_line, frame_header};
 
-/// The responses of one call: as the body of an answer, a line for each.
+/// An HTTP response body with one line of JSON per gRPC response message.
 #[derive(Debug)]
 pub(super) struct JsonLines {
     descriptor: MessageDescriptor,
-    /// Frames that have not come whole.
+    /// gRPC frame bytes that have been received but not yet decoded.
     buffer: BytesMut,
-    /// `None` once everything was said.
+    /// The gRPC response body, or `None` once it has ended.
     body: Option<Body>,
 }
 
@@ -31,9 +31,9 @@ impl JsonLines {
         }
     }
 
-    /// The JSON of the only response of a call.
+    /// Reads the single response of a unary call and returns it as JSON.
     pub(super) async fn into_unary(mut self) -> Result<Bytes, Status> {
-        let body = self.body.take().expect("nothing was read yet");
+        let body = self.body.take().expect("the body has not been read yet");
         let collected = body.collect().await?;
         if let Some(status) = collected.trailers().and_then(Status::from_header_map)
             && status.code() != Code::Ok
@@ -49,7 +49,7 @@ impl JsonLines {
         Ok(text.into())
     }
 
-    /// Takes a whole message out of the buffer.
+    /// Removes and decodes the first complete message in the buffer, if there is one.
     fn take_message(&mut self) -> Result<Option<DynamicMessage>, Status> {
         let Some((_, length)) = frame_header(&self.buffer) else {
             return Ok(None);
@@ -64,7 +64,7 @@ impl JsonLines {
             .map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// The lines for all whole messages in the buffer.
+    /// Removes all complete messages from the buffer and returns a `{"result":...}` line for each.
     fn take_lines(&mut self) -> Result<Vec<u8>, Status> {
         let mut lines = Vec::new();
         while let Some(message) = self.take_message()? {
@@ -119,7 +119,8 @@ impl http_body::Body for JsonLines {
     }
 }
 
-/// Names as the protocol has them, zero values left out, 64-bit numbers as text.
+/// Serializes a message as JSON with the original protobuf field names. Default values are omitted,
+/// and 64-bit integers are written as strings.
 pub(super) fn write_json(message: &DynamicMessage, out: &mut Vec<u8>) -> Result<(), Status> {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut serializer = serde_json::Serializer::new(out);

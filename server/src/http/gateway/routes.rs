@@ -1,4 +1,4 @@
-//! etcd's table of gateway paths, without `/v3/` in front: 48 calls and three older names.
+//! etcd's gateway routes, without the `/v3/` prefix: 48 methods and three legacy aliases.
 
 use crate::rpc::Rpc;
 

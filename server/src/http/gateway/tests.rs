@@ -1,4 +1,4 @@
-//! The translation against what real etcd 3.7.4 took and gave.
+//! Compares the gateway's transcoding with the JSON that etcd 3.7.4 accepts and returns.
 
 use std::collections::BTreeSet;
 
@@ -12,31 +12,31 @@ use super::*;
 
 fn transcoder(path: &str) -> Transcoder {
     let gateway = Gateway::new();
-    gateway.find(path).expect("a known path").clone()
+    gateway.find(path).unwrap().clone()
 }
 
-/// The message that the services read.
+/// Transcodes `json` for the route at `path` and decodes the message that the gRPC service would
+/// receive.
 fn request<M: prost::Message + Default>(path: &str, json: &str) -> M {
     let (frame, used) = next_request(&transcoder(path).request, json.as_bytes())
-        .expect("it can be read")
-        .expect("it is whole");
+        .unwrap()
+        .unwrap();
     assert_eq!(used, json.len());
-    let length = u32::from_be_bytes(frame[1..5].try_into().expect("four bytes"));
+    let length = u32::from_be_bytes(frame[1..5].try_into().unwrap());
     assert_eq!(length as usize, frame.len() - FRAME_HEADER_BYTES);
-    M::decode(&frame[FRAME_HEADER_BYTES..]).expect("the services can read it")
+    M::decode(&frame[FRAME_HEADER_BYTES..]).unwrap()
 }
 
 fn parse_error(path: &str, json: &str) -> Status {
-    next_request(&transcoder(path).request, json.as_bytes()).expect_err("it cannot be read")
+    next_request(&transcoder(path).request, json.as_bytes()).unwrap_err()
 }
 
 fn response(path: &str, message: &impl prost::Message) -> String {
     let bytes = message.encode_to_vec();
-    let message = DynamicMessage::decode(transcoder(path).response, bytes.as_slice())
-        .expect("the descriptors know it");
+    let message = DynamicMessage::decode(transcoder(path).response, bytes.as_slice()).unwrap();
     let mut text = Vec::new();
-    write_json(&message, &mut text).expect("it can be written");
-    String::from_utf8(text).expect("JSON is UTF-8")
+    write_json(&message, &mut text).unwrap();
+    String::from_utf8(text).unwrap()
 }
 
 #[test]
@@ -135,15 +135,9 @@ fn incomplete_request_is_not_an_error() {
     let descriptor = transcoder("/v3/lease/keepalive").request;
     let json = br#"{"ID":77} {"ID":"78"}"#;
     for end in 1..9 {
-        assert!(
-            next_request(&descriptor, &json[..end])
-                .expect("no error")
-                .is_none()
-        );
+        assert!(next_request(&descriptor, &json[..end]).unwrap().is_none());
     }
-    let (_, used) = next_request(&descriptor, json)
-        .expect("no error")
-        .expect("whole");
+    let (_, used) = next_request(&descriptor, json).unwrap().unwrap();
     assert_eq!(used, 9);
 }
 
@@ -214,7 +208,7 @@ fn only_prefixed_and_authorization_headers_become_metadata() {
     assert!(!metadata.contains_key("cookie"));
 }
 
-/// A piece of a body that tells how many like it are held.
+/// A body chunk that holds an `Arc`, so the reference count shows how many chunks are alive.
 struct CountedChunk {
     _held: Arc<()>,
 }
@@ -233,7 +227,7 @@ async fn body_chunks_are_not_retained() {
         move |number| {
             assert!(
                 Arc::strong_count(&held) <= 3,
-                "pieces are held when piece {number} is asked for"
+                "earlier chunks are still alive when chunk {number} is requested"
             );
             let chunk = Bytes::from_owner(CountedChunk {
                 _held: Arc::clone(&held),
@@ -242,7 +236,7 @@ async fn body_chunks_are_not_retained() {
         }
     });
     let body = http_body_util::StreamBody::new(chunks);
-    let read = read_all(body, 1_000).await.expect("it is small enough");
+    let read = read_all(body, 1_000).await.unwrap();
     assert_eq!(read.len(), 1_000);
 }
 
@@ -252,7 +246,7 @@ async fn oversized_body_is_rejected_before_it_ends() {
     let body = http_body_util::StreamBody::new(
         endless.map(|chunk| Ok::<_, std::convert::Infallible>(http_body::Frame::data(chunk))),
     );
-    let error = read_all(body, 1_000).await.expect_err("it has no end");
+    let error = read_all(body, 1_000).await.unwrap_err();
     assert_eq!(
         error.message(),
         "quorate: the JSON request is larger than 1000 bytes"

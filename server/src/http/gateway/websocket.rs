@@ -1,11 +1,12 @@
-//! Websockets on the paths of the gateway: each message is a line of JSON, and each line of the answer is a message.
+//! WebSocket transport for the JSON gateway. Each WebSocket message corresponds to one line of JSON
+//! in the request or response body.
 //!
-//! Owns the handshake, where the token comes from, and the translation between messages and bodies, all as etcd's
-//! gateway has them. The call itself goes through the gateway like one whose body is sent and read bit by bit.
+//! The handshake, the sources of the auth token and the message mapping match etcd's gateway. The
+//! call itself goes through the gateway like any other request with a streaming body.
 //!
 //! ```text
-//!   GET /v3/watch, Upgrade: websocket ─► 101 ─► Talk, held by the connection until one side ends it
-//!   message ─► line of the body ─► Gateway ─► line of the answer ─► message
+//!   GET /v3/watch, Upgrade: websocket ─► 101 ─► WebSocketSession, until either side closes
+//!   message ─► request body line ─► Gateway ─► response body line ─► message
 //! ```
 
 use std::convert::Infallible;
@@ -33,39 +34,40 @@ use tracing::debug;
 
 use super::{Gateway, Services};
 
-/// The version of the protocol that all clients speak.
+/// The WebSocket protocol version (RFC 6455).
 const VERSION: &str = "13";
-/// What a client that cannot set headers names as its protocol, before a comma and its token.
+/// A client that cannot set headers passes its token as the subprotocol `Bearer, <token>`.
 const BEARER: &str = "Bearer";
-/// The cookie that may carry a token.
+/// The prefix of the cookie that may carry an auth token.
 const COOKIE: &str = "token=";
-/// Messages that wait for the service to take them; then the client waits.
+/// The maximum number of client messages queued for the service before backpressure applies.
 const QUEUED_MESSAGES_MAX: usize = 1;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// Where a request leaves the conversation that it begins: only connections that can be turned into one have a seat.
+/// A request extension through which the handler passes an accepted WebSocket session back to its
+/// connection. Only requests on upgradable connections have this extension.
 #[derive(Clone, Default)]
 pub(crate) struct UpgradeSlot(Arc<Mutex<Option<WebSocketSession>>>);
 
-/// A conversation that begins once the client has been told that it may.
+/// An accepted WebSocket session, which starts once the 101 response has been sent.
 pub(crate) struct WebSocketSession {
     upgrade: OnUpgrade,
     gateway: Gateway,
     services: Services,
-    /// Without its body.
+    /// The head of the gateway request. Its body is built from the WebSocket messages.
     call: Request<()>,
     bytes_max: usize,
 }
 
 impl UpgradeSlot {
-    /// The conversation, if one was begun.
+    /// Takes the session, if a handshake was accepted.
     pub(crate) fn take(&self) -> Option<WebSocketSession> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-/// Whether a request is for a websocket.
+/// Returns whether the request is a WebSocket upgrade on a connection that supports upgrades.
 pub(in crate::http) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
     let has = |name, wanted: &str| {
         let values = request.headers().get_all(name).iter();
@@ -79,7 +81,8 @@ pub(in crate::http) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
         && has(header::UPGRADE, "websocket")
 }
 
-/// Shakes hands, and leaves the conversation in the request's seat.
+/// Validates the handshake and returns its response. On success, stores the session in the
+/// request's [`UpgradeSlot`].
 pub(in crate::http) fn accept(
     gateway: &Gateway,
     services: &Services,
@@ -101,7 +104,10 @@ pub(in crate::http) fn accept(
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     let accepted = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
-    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted.expect("it is ASCII"));
+    headers.insert(
+        header::SEC_WEBSOCKET_ACCEPT,
+        accepted.expect("the accept key is base64"),
+    );
     let protocol = request_headers.get(header::SEC_WEBSOCKET_PROTOCOL);
     if protocol.is_some_and(|protocol| protocol.as_bytes().starts_with(BEARER.as_bytes())) {
         let name = HeaderValue::from_static(BEARER);
@@ -122,12 +128,13 @@ pub(in crate::http) fn accept(
         call,
         bytes_max,
     };
-    let slot = slot.expect("there was one when it was asked for");
+    let slot = slot.expect("is_upgrade_request checked that the slot exists");
     *slot.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(session);
     response
 }
 
-/// The token of a client that could set no header of its own choice: etcd takes nothing else from the request.
+/// Builds an `Authorization` header from the `token` cookie or the `Bearer` subprotocol, for
+/// clients that cannot set headers. etcd forwards nothing else from the upgrade request.
 fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name: HeaderName| {
         request_headers
@@ -142,7 +149,7 @@ fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
     let token = protocol
         .split_once("Bearer,")
         .map(|(_, token)| token.trim());
-    // Another protocol's name is a token of no user.
+    // Any other subprotocol results in an empty token, which matches no user.
     let value = token.map_or(String::new(), |token| format!("{BEARER} {token}"));
     HeaderValue::try_from(value).ok()
 }
@@ -161,7 +168,7 @@ fn handshake_error(code: StatusCode, text: &'static str) -> Response<Body> {
 }
 
 impl WebSocketSession {
-    /// Carries messages both ways until the client leaves or the call is over.
+    /// Forwards messages in both directions until the client disconnects or the call ends.
     pub(crate) async fn run(self) {
         let upgraded = match self.upgrade.await {
             Ok(upgraded) => upgraded,
@@ -192,7 +199,8 @@ impl WebSocketSession {
     }
 }
 
-/// Gives the client's messages to the call. One that takes a single request gets no more than that.
+/// Forwards the client's messages to the request body, one line each. Unless the method is
+/// client-streaming, the body ends after the first message.
 async fn forward_requests(
     mut source: SplitStream<Socket>,
     lines: mpsc::Sender<Bytes>,
@@ -203,7 +211,7 @@ async fn forward_requests(
         let payload = match message {
             Message::Text(text) => Bytes::from(text),
             Message::Binary(bytes) => bytes,
-            // Pings are answered, and so is the end.
+            // tungstenite replies to ping and close frames itself.
             _ => continue,
         };
         let Some(sender) = &lines else { continue };
@@ -215,7 +223,7 @@ async fn forward_requests(
     }
 }
 
-/// Sends each line of the answer as a message, and says goodbye after the last one.
+/// Sends each line of the response body as a WebSocket message, then closes the WebSocket.
 async fn forward_responses(sink: &mut SplitSink<Socket, Message>, mut body: Body) {
     let mut buffer = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {

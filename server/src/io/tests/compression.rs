@@ -1,4 +1,4 @@
-//! Calls whose messages are compressed.
+//! Tests gRPC message compression.
 
 use bytes::Bytes;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
@@ -14,14 +14,17 @@ async fn response_is_compressed_only_if_the_request_is() {
     let plain = echo.client().await.accept_compressed(Gzip);
     let compressed = plain.clone().send_compressed(Gzip);
     for (mut client, encoding) in [(plain, None), (compressed, Some("gzip"))] {
-        let response = client.put(put(100_000)).await.expect("it is legal");
+        let response = client.put(put(100_000)).await.unwrap();
         let header_value = response.metadata().get("grpc-encoding");
         assert_eq!(
             header_value.and_then(|header_value| header_value.to_str().ok()),
             encoding
         );
-        let header = response.into_inner().header.expect("every answer has one");
-        assert!(header.revision > 100_000, "the size of what was put");
+        let header = response.into_inner().header.unwrap();
+        assert!(
+            header.revision > 100_000,
+            "the revision must reflect the uncompressed size"
+        );
     }
 }
 
@@ -34,7 +37,7 @@ async fn size_limit_applies_after_decompression() {
         value: Bytes::from(vec![0; 2 << 20]),
         ..Default::default()
     };
-    let error = client.put(bomb).await.expect_err("it is too large");
+    let error = client.put(bomb).await.unwrap_err();
     assert_eq!(error.code(), Code::ResourceExhausted);
     assert_eq!(
         error.message(),
@@ -46,10 +49,10 @@ async fn size_limit_applies_after_decompression() {
 async fn unknown_encoding_is_named_in_the_error() {
     let echo = EchoServer::start(1);
     let mut call = tonic::Request::new(put(1));
-    let encoding = "odd".parse().expect("it is ASCII");
+    let encoding = "odd".parse().unwrap();
     call.metadata_mut().insert("grpc-encoding", encoding);
     let error = echo.client().await.put(call).await;
-    let error = error.expect_err("nobody can read it");
+    let error = error.unwrap_err();
     assert_eq!(error.code(), Code::Unimplemented);
     assert_eq!(
         error.message(),

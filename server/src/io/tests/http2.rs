@@ -1,4 +1,5 @@
-//! HTTP/2 by hand: what well-behaved clients send when they are busy, in an order that no library would repeat.
+//! Tests with raw HTTP/2 frames, to reproduce orderings that well-behaved clients produce only
+//! under load.
 
 use std::time::Duration;
 
@@ -22,13 +23,13 @@ const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// The setting that says how much may be sent on a stream before it is read.
+/// The ID of the setting for each stream's initial flow-control window.
 const INITIAL_WINDOW_SIZE: u16 = 4;
 
-/// A connection whose frames are written one by one.
+/// An HTTP/2 client that reads and writes individual frames.
 struct RawClient {
     stream: TcpStream,
-    /// The frames that leave together.
+    /// The encoded frames that the next `send` writes at once.
     outgoing: Vec<u8>,
 }
 
@@ -43,7 +44,7 @@ impl RawClient {
     async fn connect(echo: &EchoServer) -> Self {
         let stream = TcpStream::connect(echo.address).await;
         let mut client = Self {
-            stream: stream.expect("it listens"),
+            stream: stream.unwrap(),
             outgoing: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         };
         client.push(SETTINGS, 0, 0, &[]);
@@ -51,21 +52,21 @@ impl RawClient {
     }
 
     fn push(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        let length = u64::try_from(payload.len()).expect("frames are small");
+        let length = u64::try_from(payload.len()).unwrap();
         self.outgoing.put_uint(length, 3);
         self.outgoing.extend([kind, flags]);
         self.outgoing.put_u32(stream);
         self.outgoing.extend_from_slice(payload);
     }
 
-    /// The headers of a gRPC call.
+    /// Queues the HEADERS frame of a gRPC call.
     fn push_call(&mut self, stream: u32, path: &str) {
-        // POST and http, by their numbers in the static table; then names and values as they are.
+        // HPACK: `POST` and `http` by their static table indexes, then literal names and values.
         let mut block = vec![0x83, 0x86];
         for (name, value) in [(":path", path), ("content-type", "application/grpc")] {
             block.push(0);
             for text in [name, value] {
-                block.push(u8::try_from(text.len()).expect("it is short"));
+                block.push(u8::try_from(text.len()).unwrap());
                 block.extend_from_slice(text.as_bytes());
             }
         }
@@ -74,19 +75,19 @@ impl RawClient {
 
     async fn send(&mut self) {
         let outgoing = std::mem::take(&mut self.outgoing);
-        self.stream.write_all(&outgoing).await.expect("it reads");
+        self.stream.write_all(&outgoing).await.unwrap();
     }
 
     async fn receive(&mut self) -> Frame {
         let frame = self.receive_any().await;
         if frame.kind == GOAWAY {
             let why = String::from_utf8_lossy(&frame.payload[8..]);
-            panic!("the connection ends: {why}");
+            panic!("unexpected GOAWAY: {why}");
         }
         frame
     }
 
-    /// Skips frames of other kinds.
+    /// Returns the next frame of the given kind, and skips all others.
     async fn receive_next(&mut self, kind: u8) -> Frame {
         loop {
             let frame = self.receive_any().await;
@@ -101,7 +102,7 @@ impl RawClient {
             let mut head = [0; 9];
             self.stream.read_exact(&mut head).await?;
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-            let mut payload = vec![0; usize::try_from(length).expect("it fits")];
+            let mut payload = vec![0; usize::try_from(length).unwrap()];
             self.stream.read_exact(&mut payload).await?;
             Ok::<_, std::io::Error>(Frame {
                 kind: head[3],
@@ -110,11 +111,12 @@ impl RawClient {
                 payload,
             })
         };
-        let frame = timeout(TEST_TIMEOUT, reading).await.expect("it answers");
-        frame.expect("the connection is open")
+        let frame = timeout(TEST_TIMEOUT, reading).await.unwrap();
+        frame.unwrap()
     }
 
-    /// Sends what was pushed, and waits until the server has worked it off, which must not end the connection.
+    /// Sends the queued frames and a ping, then waits for the acknowledgment. Panics if the server
+    /// closes the connection.
     async fn assert_alive(&mut self) {
         self.push(PING, 0, 0, b"are you?");
         self.send().await;
@@ -126,21 +128,21 @@ impl RawClient {
         }
     }
 
-    /// How much the server takes on a stream that it does not read.
+    /// Returns the initial stream window that the server advertises, in bytes.
     async fn stream_window(&mut self) -> usize {
         self.send().await;
         let settings = self.receive().await;
-        assert_eq!(settings.kind, SETTINGS, "they come first");
+        assert_eq!(settings.kind, SETTINGS, "the first frame must be SETTINGS");
         let mut settings = settings.payload.chunks(6);
         let window = settings
             .find(|setting| setting[..2] == INITIAL_WINDOW_SIZE.to_be_bytes())
-            .expect("it has its own");
-        let window = u32::from_be_bytes(window[2..].try_into().expect("four bytes"));
-        usize::try_from(window).expect("it fits")
+            .unwrap();
+        let window = u32::from_be_bytes(window[2..].try_into().unwrap());
+        usize::try_from(window).unwrap()
     }
 }
 
-/// The ids of a client's first streams.
+/// Returns the IDs of a client's first `count` streams.
 fn streams(count: u32) -> impl Iterator<Item = u32> {
     (0..count).map(|number| 2 * number + 1)
 }
@@ -187,7 +189,7 @@ async fn full_window_of_tiny_frames_does_not_close_the_connection() {
     let mut client = RawClient::connect(&echo).await;
     let window = client.stream_window().await;
     client.push_call(1, "/etcdserverpb.Lease/LeaseKeepAlive");
-    // The first one is asked about, and there is no answer.
+    // The fake node never replies to the first keepalive, so the server leaves the rest unread.
     let message = [0; 5];
     for _ in 0..window / message.len() {
         client.push(DATA, 0, 1, &message);
@@ -200,12 +202,9 @@ async fn a_long_token_is_read() {
     let echo = EchoServer::start(1);
     let mut client = echo.client().await;
     let mut call = tonic::Request::new(put(10));
-    let token = "t".repeat(200_000).parse().expect("it is ASCII");
+    let token = "t".repeat(200_000).parse().unwrap();
     call.metadata_mut().insert("authorization", token);
-    client
-        .put(call)
-        .await
-        .expect("it is as good as a short one");
+    client.put(call).await.unwrap();
 }
 
 async fn connect_with_fast_keepalive(ping_timeout: Duration) -> (EchoServer, RawClient) {
@@ -237,7 +236,7 @@ async fn unacknowledged_ping_closes_the_connection() {
     client.receive_next(GOAWAY).await;
     let mut rest = Vec::new();
     let ended = timeout(TEST_TIMEOUT, client.stream.read_to_end(&mut rest)).await;
-    assert!(ended.is_ok(), "the connection ends");
+    assert!(ended.is_ok(), "the server must close the connection");
 }
 
 #[tokio::test]
@@ -246,7 +245,7 @@ async fn response_respects_the_flow_control_window() {
     let mut client = RawClient::connect(&echo).await;
     let no_window = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &[0; 4]].concat();
     client.push(SETTINGS, 0, 0, &no_window);
-    // One that is sent as one message, and one that is read from a body.
+    // Cover both send paths: the unary fast path, and a response that is read from a body.
     for (stream, path, message) in [
         (1, "/etcdserverpb.KV/Put", &b"\0\0\0\0\x03\x0a\x01k"[..]),
         (3, "/grpc.health.v1.Health/Check", &[0; 5]),

@@ -1,4 +1,4 @@
-//! Answers to large ranges, which are made while they are sent.
+//! Tests large range responses, which are encoded incrementally while they are sent.
 
 use futures_util::StreamExt as _;
 use quorate_core::mvcc::Store;
@@ -12,7 +12,7 @@ use crate::state::Limits;
 
 const KEYS: usize = 3_000;
 
-/// Objects that are packed, but the newest ones.
+/// Returns a store in which all but the newest values are compressed.
 fn store() -> Store {
     let mut store = Store::new();
     for number in 0..KEYS {
@@ -65,12 +65,12 @@ async fn incremental_and_buffered_encoding_agree() {
     let store = store();
     let echo = EchoServer::with_state(1, state_with_store(store.view(), Limits::default()));
     let plain = echo.client().await.max_decoding_message_size(usize::MAX);
-    // Compressed answers are made whole.
+    // A gzip response is built in full, so this client covers the non-incremental path.
     let compressed = plain.clone().send_compressed(Gzip).accept_compressed(Gzip);
     for range in ranges() {
-        let expected = store.view().range(&range).expect("it is legal");
+        let expected = store.view().range(&range).unwrap();
         for mut client in [plain.clone(), compressed.clone()] {
-            let response = client.range(range.clone()).await.expect("it is legal");
+            let response = client.range(range.clone()).await.unwrap();
             let response = response.into_inner();
             assert_eq!(response.kvs, expected.kvs);
             assert_eq!(
@@ -90,14 +90,14 @@ async fn range_stream_returns_the_whole_range() {
     let plain = echo.client().await.max_decoding_message_size(usize::MAX);
     let compressed = plain.clone().send_compressed(Gzip).accept_compressed(Gzip);
     for range in &ranges()[..4] {
-        let expected = store.view().range(range).expect("it is legal");
+        let expected = store.view().range(range).unwrap();
         for mut client in [plain.clone(), compressed.clone()] {
             let stream = client.range_stream(range.clone()).await;
-            let mut stream = stream.expect("it is legal").into_inner();
+            let mut stream = stream.unwrap().into_inner();
             let mut merged = pb::RangeResponse::default();
             while let Some(chunk) = stream.next().await {
-                let chunk = chunk.expect("no error").range_response;
-                let chunk = chunk.expect("a chunk holds a range");
+                let chunk = chunk.unwrap().range_response;
+                let chunk = chunk.unwrap();
                 merged.kvs.extend(chunk.kvs);
                 (merged.more, merged.count) = (chunk.more, chunk.count);
             }

@@ -1,4 +1,4 @@
-//! The IO threads in front of a thread that answers all proposals and nothing else: no node, no disk.
+//! Tests the IO threads against a fake node that replies to proposals and ignores other requests.
 
 mod compression;
 mod http2;
@@ -24,7 +24,7 @@ use crate::mailbox::{Mailbox, Reply};
 use crate::queue::Queue;
 use crate::state::{Limits, ServerState};
 
-/// For what happens within a second.
+/// A generous timeout for events that normally take less than a second.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct EchoServer {
@@ -33,14 +33,14 @@ struct EchoServer {
     threads: Vec<IoThread>,
 }
 
-/// Answers each proposal with a put whose revision is the size of the entry.
+/// Replies to each proposal with a put response whose revision is the size of the entry.
 fn run_fake_node(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
     let mut inputs = Vec::new();
     let mut replies: Vec<Vec<Reply>> = mailboxes.iter().map(|_| Vec::new()).collect();
     while inbox.take(&mut inputs, None) {
         for input in inputs.drain(..) {
             let Input::Request { ticket, request } = input else {
-                panic!("threads send requests only")
+                panic!("IO threads send only requests")
             };
             let Request::Propose(entry) = request else {
                 continue;
@@ -77,7 +77,10 @@ impl EchoServer {
     }
 
     fn with_state(threads: usize, state: Arc<ServerState>) -> Self {
-        assert!(threads.is_power_of_two(), "tickets are dealt by a mask");
+        assert!(
+            threads.is_power_of_two(),
+            "the number of ticket slots must be a power of two"
+        );
         let inbox = Arc::new(Queue::default());
         let mailboxes: Vec<_> = (0..threads).map(|_| Arc::new(Mailbox::default())).collect();
         std::thread::spawn({
@@ -98,11 +101,11 @@ impl EchoServer {
                     seed: 1,
                     peers: None,
                 };
-                IoThread::start(number, parts).expect("the machine has room for a thread")
+                IoThread::start(number, parts).unwrap()
             })
             .collect();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("some port is free");
-        let address = listener.local_addr().expect("it is bound");
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
         Self {
             address,
             inbox,
@@ -111,14 +114,14 @@ impl EchoServer {
         .start_accepting(listener)
     }
 
-    /// Connections are handed out by the test itself.
+    /// Spawns a task that accepts connections and assigns them to the IO threads.
     fn start_accepting(self, listener: std::net::TcpListener) -> Self {
         let senders: Vec<_> = self.threads.iter().map(IoThread::entry).collect();
-        listener.set_nonblocking(true).expect("it is a socket");
-        let listener = tokio::net::TcpListener::from_std(listener).expect("in a runtime");
+        listener.set_nonblocking(true).unwrap();
+        let listener = tokio::net::TcpListener::from_std(listener).unwrap();
         tokio::spawn(async move {
             while let Ok((stream, remote)) = listener.accept().await {
-                let stream = Detached::Tcp(stream.into_std().expect("it is open"));
+                let stream = Detached::Tcp(stream.into_std().unwrap());
                 let remote = Remote::Network(remote);
                 assign(&senders, stream, remote, Traffic::GrpcAndHttp).await;
             }
@@ -129,7 +132,7 @@ impl EchoServer {
     async fn client(&self) -> KvClient<tonic::transport::Channel> {
         KvClient::connect(format!("http://{}", self.address))
             .await
-            .expect("it listens")
+            .unwrap()
     }
 }
 
@@ -150,26 +153,23 @@ async fn concurrent_calls_get_their_own_responses() {
         clients.push(tokio::spawn(async move {
             let calls = (0..50).map(|call| {
                 let mut client = client.clone();
-                // Sizes are all different: the revision tells whose answer it is.
+                // Every value has a different size, so the revision identifies the request that a
+                // response belongs to.
                 let bytes = 1_000 * (connection + 1) + call;
                 async move {
-                    let run_fake_node = client
-                        .put(put(bytes))
-                        .await
-                        .expect("it is legal")
-                        .into_inner();
-                    (bytes, run_fake_node.header.expect("every answer has one"))
+                    let run_fake_node = client.put(put(bytes)).await.unwrap().into_inner();
+                    (bytes, run_fake_node.header.unwrap())
                 }
             });
             futures_util::future::join_all(calls).await
         }));
     }
     for client in clients {
-        for (bytes, header) in client.await.expect("the client does not panic") {
+        for (bytes, header) in client.await.unwrap() {
             let overhead = header.revision - bytes as i64;
             assert!(
                 (10..60).contains(&overhead),
-                "{overhead} bytes beside a value of {bytes}"
+                "{overhead} bytes of overhead for a value of {bytes} bytes"
             );
             assert_eq!(
                 (header.cluster_id, header.member_id, header.raft_term),
@@ -188,33 +188,29 @@ async fn invalid_input_closes_only_its_own_connection() {
         b"\0\0\0\0",
         b"GET",
     ] {
-        let mut stream = tokio::net::TcpStream::connect(echo.address)
-            .await
-            .expect("it listens");
-        stream.write_all(garbage).await.expect("it reads");
-        stream.shutdown().await.expect("it is open");
+        let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
+        stream.write_all(garbage).await.unwrap();
+        stream.shutdown().await.unwrap();
         let mut rest = Vec::new();
-        // Some garbage is answered, some is cut off: both end.
+        // The server may respond or reset the connection. Either way, the read must end.
         let _ = stream.read_to_end(&mut rest).await;
     }
-    client.put(put(10)).await.expect("the others go on");
+    client.put(put(10)).await.unwrap();
 }
 
-/// The value of a setting (RFC 9113, section 6.5.2) that the server tells its clients.
+/// Returns the value of an HTTP/2 setting (RFC 9113, section 6.5.2) that the server advertises.
 async fn setting(echo: &EchoServer, wanted: u16) -> Option<u32> {
-    let mut stream = tokio::net::TcpStream::connect(echo.address)
-        .await
-        .expect("it listens");
+    let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
     let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    stream.write_all(settings).await.expect("it reads");
+    stream.write_all(settings).await.unwrap();
     let mut head = [0; 9];
-    stream.read_exact(&mut head).await.expect("it answers");
-    assert_eq!(head[3], 4, "its settings come first");
+    stream.read_exact(&mut head).await.unwrap();
+    assert_eq!(head[3], 4, "the first frame must be SETTINGS");
     let mut payload = vec![0; usize::from(head[2])];
-    stream.read_exact(&mut payload).await.expect("all of them");
+    stream.read_exact(&mut payload).await.unwrap();
     payload.chunks(6).find_map(|setting| {
         let (name, value) = setting.split_at(2);
-        let value = value.try_into().expect("four bytes");
+        let value = value.try_into().unwrap();
         (name == wanted.to_be_bytes()).then(|| u32::from_be_bytes(value))
     })
 }
@@ -228,59 +224,50 @@ async fn the_streams_of_a_connection_are_limited_without_a_flag() {
 #[tokio::test]
 async fn http1_is_detected_from_a_split_request() {
     let echo = EchoServer::start(1);
-    let mut stream = tokio::net::TcpStream::connect(echo.address)
-        .await
-        .expect("it listens");
+    let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
     let request = b"GET /nowhere HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    // In two pieces: the first alone could still become either.
-    stream.write_all(&request[..1]).await.expect("it reads");
-    stream.write_all(&request[1..]).await.expect("it reads");
+    // Send the request in two writes, so that protocol detection may see only the first byte.
+    stream.write_all(&request[..1]).await.unwrap();
+    stream.write_all(&request[1..]).await.unwrap();
     let mut run_fake_node = String::new();
-    stream
-        .read_to_string(&mut run_fake_node)
-        .await
-        .expect("it answers");
+    stream.read_to_string(&mut run_fake_node).await.unwrap();
     assert!(run_fake_node.starts_with("HTTP/1.1 404"), "{run_fake_node}");
 }
 
 #[tokio::test]
 async fn date_header_is_set_for_http_endpoints_but_not_grpc() {
     let echo = EchoServer::start(1);
-    let run_fake_node = echo.client().await.put(put(1)).await.expect("it is legal");
+    let run_fake_node = echo.client().await.put(put(1)).await.unwrap();
     assert!(!run_fake_node.metadata().contains_key("date"));
     let endpoint = tonic::transport::Endpoint::new(format!("http://{}", echo.address));
-    let channel = endpoint.expect("it is a URL").connect_lazy();
+    let channel = endpoint.unwrap().connect_lazy();
     let request = http::Request::get("/version").body(tonic::body::Body::empty());
-    let response = tower::ServiceExt::oneshot(channel, request.expect("it is legal")).await;
-    let response = response.expect("it listens");
-    let date = response.headers()["date"].to_str().expect("it is text");
+    let response = tower::ServiceExt::oneshot(channel, request.unwrap()).await;
+    let response = response.unwrap();
+    let date = response.headers()["date"].to_str().unwrap();
     assert!(httpdate::parse_http_date(date).is_ok(), "{date}");
     let length = response.headers()["content-length"].clone();
     let body = http_body_util::BodyExt::collect(response.into_body()).await;
-    assert_eq!(length, body.expect("it ends").to_bytes().len().to_string());
+    assert_eq!(length, body.unwrap().to_bytes().len().to_string());
 }
 
 #[tokio::test]
 async fn http1_header_size_is_limited() {
     let echo = EchoServer::start(1);
     let start = "GET /nowhere HTTP/1.1\r\nhost: x\r\na: ";
-    // What is too much is so at its last byte: a connection that is closed with bytes unread may lose its answer.
+    // The oversized request reaches the limit with its last byte, because closing a socket with
+    // unread data can discard the response.
     for (bytes, end, expected) in [
         (60_000, "\r\n\r\n", "HTTP/1.1 404"),
         (64 * 1024, "", "HTTP/1.1 431"),
     ] {
-        let mut stream = tokio::net::TcpStream::connect(echo.address)
-            .await
-            .expect("it listens");
+        let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
         let value = "a".repeat(bytes - start.len());
         let request = [start, &value, end].concat();
-        stream
-            .write_all(request.as_bytes())
-            .await
-            .expect("it reads");
+        stream.write_all(request.as_bytes()).await.unwrap();
         let mut run_fake_node = [0; 12];
         let read = timeout(TEST_TIMEOUT, stream.read_exact(&mut run_fake_node)).await;
-        read.expect("it answers at once").expect("it answers");
+        read.unwrap().unwrap();
         assert_eq!(run_fake_node, expected.as_bytes());
     }
 }
@@ -288,15 +275,13 @@ async fn http1_header_size_is_limited() {
 #[tokio::test]
 async fn a_client_that_reads_slowly_gets_everything() {
     let echo = EchoServer::start(1);
-    let mut stream = tokio::net::TcpStream::connect(echo.address)
-        .await
-        .expect("it listens");
+    let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
     let one = b"GET /nowhere HTTP/1.1\r\nhost: x\r\n\r\n";
     let requests = 20_000;
     let (mut reader, mut writer) = stream.split();
     let write = async {
         for _ in 0..requests {
-            writer.write_all(one).await.expect("it reads");
+            writer.write_all(one).await.unwrap();
         }
     };
     let read = async {
@@ -304,8 +289,8 @@ async fn a_client_that_reads_slowly_gets_everything() {
         let mut buffer = vec![0; 4096];
         let mut tail = Vec::new();
         while found < requests {
-            let length = reader.read(&mut buffer).await.expect("it answers");
-            assert_ne!(length, 0, "the connection ended after {found} answers");
+            let length = reader.read(&mut buffer).await.unwrap();
+            assert_ne!(length, 0, "the connection closed after {found} responses");
             tail.extend_from_slice(&buffer[..length]);
             while let Some(at) = tail
                 .windows(12)
@@ -327,22 +312,18 @@ async fn client_that_stops_reading_is_disconnected() {
         ..Limits::default()
     };
     let echo = EchoServer::with_limits(1, limits);
-    let mut stream = tokio::net::TcpStream::connect(echo.address)
-        .await
-        .expect("it listens");
+    let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
     let one = b"GET /nowhere HTTP/1.1\r\nhost: x\r\n\r\n";
-    // Until all buffers are full of answers, and the server reads nothing more.
+    // Send requests without reading the responses, until the server closes the connection.
     let fill = async { while stream.write_all(one).await.is_ok() {} };
-    timeout(TEST_TIMEOUT, fill)
-        .await
-        .expect("the connection ends");
+    timeout(TEST_TIMEOUT, fill).await.unwrap();
 }
 
 #[tokio::test]
 async fn requests_fail_after_the_node_stops() {
     let echo = EchoServer::start(1);
     let mut client = echo.client().await;
-    client.put(put(1)).await.expect("it is legal");
+    client.put(put(1)).await.unwrap();
     echo.inbox.close();
     let error = loop {
         match client.put(put(1)).await {

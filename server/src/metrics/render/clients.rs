@@ -1,10 +1,10 @@
-//! The clients that cost the most, as numbers.
+//! Renders per-client rate metrics for the most expensive clients.
 
 use super::super::exposition::{Exposition, Type};
 use super::super::{Cost, Metrics};
 use crate::clock::stopwatch;
 
-/// A family, and its number for what a client has cost.
+/// A metric's name, its help text, and a function that extracts its value from a [`Cost`].
 type ClientMetric = (&'static str, &'static str, fn(&Cost) -> f64);
 
 const CLIENT_METRICS: [ClientMetric; 4] = [

@@ -1,4 +1,5 @@
-//! Which number goes out under which name.
+//! Renders the `/metrics` response by mapping each internal metric to its exported name, labels and
+//! help text.
 
 mod clients;
 mod vitals;
@@ -15,7 +16,7 @@ use crate::config::{ETCD_VERSION, GATES};
 use crate::process::ProcessStats;
 
 impl Metrics {
-    /// The text of `/metrics`.
+    /// Returns the body of the `/metrics` response.
     pub fn render(&self, gauges: &Gauges) -> String {
         let mut out = Exposition::default();
         self.write_server(gauges, &mut out);

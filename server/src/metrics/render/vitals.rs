@@ -1,10 +1,12 @@
-//! What holds the member up, as numbers.
+//! Renders the health indicators: startup phases, fsync stalls, memory, CPU wait time and
+//! certificate validity.
 
 use super::super::exposition::{Exposition, Type};
 use crate::clock::stopwatch;
 use crate::vitals::Vitals;
 
-/// The metrics of a member that is still reading its data.
+/// Renders the metrics that are available during startup, while the member is still loading its
+/// data.
 pub fn render_start(vitals: &Vitals) -> String {
     let mut out = Exposition::default();
     write_vitals(vitals, &mut out);

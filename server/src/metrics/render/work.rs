@@ -1,4 +1,4 @@
-//! The numbers of the threads behind the services, of watch streams and of images.
+//! Renders the metrics for applied requests, leases, compaction, watches, snapshots and backups.
 
 use super::super::exposition::{Exposition, Type};
 use super::super::work::{OPERATIONS, lease_ttls};
@@ -245,7 +245,7 @@ impl Metrics {
         }
     }
 
-    /// Nothing where no backups are wanted.
+    /// Writes the continuous backup metrics, if backups are enabled.
     fn write_backups(&self, out: &mut Exposition) {
         let backups = &self.work.backups;
         if backups.is_wanted.value() == 0 {
@@ -287,7 +287,7 @@ impl Metrics {
         );
     }
 
-    /// What etcd has nothing like.
+    /// Writes the `quorate_*` metrics, which have no etcd equivalent.
     fn write_quorate_metrics(&self, gauges: &Gauges, out: &mut Exposition) {
         self.write_backups(out);
         out.counter(
@@ -333,7 +333,8 @@ impl Metrics {
     }
 }
 
-/// Images to and from one member; as with etcd, nothing is shown before the first.
+/// Writes the snapshot transfer metrics for one peer. As in etcd, a direction is omitted until its
+/// first transfer.
 pub(super) fn write_snapshots(remote: &str, peer: &PeerMetrics, out: &mut Exposition) {
     let names = [
         "etcd_network_snapshot_send_success",

@@ -1,4 +1,4 @@
-//! The text of `/metrics` against that of real etcd, as kept in `etcd-3.7.4.txt`.
+//! Compares the `/metrics` output with that of real etcd, as recorded in `etcd-3.7.4.txt`.
 
 mod monitoring;
 
@@ -10,7 +10,7 @@ use quorate_core::node::Applied;
 use super::*;
 use crate::vitals::{Certificate, Phase};
 
-/// A family as its text tells: type, labels, bounds.
+/// The type, label names and bucket bounds of a metric family.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct FamilySchema {
     kind: String,
@@ -46,7 +46,8 @@ fn etcd_families() -> BTreeMap<String, FamilySchema> {
         .collect()
 }
 
-/// Reads the text as a scraper does; a line that fits no family fails.
+/// Parses `/metrics` output as a scraper would. Panics on a sample that belongs to no declared
+/// family.
 fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
     let mut families = BTreeMap::<String, FamilySchema>::new();
     for line in text.lines() {
@@ -58,7 +59,7 @@ fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
             };
             assert!(
                 families.insert(name.to_owned(), schema).is_none(),
-                "{name} twice"
+                "{name} is declared twice"
             );
             continue;
         }
@@ -95,7 +96,7 @@ fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
     families
 }
 
-/// Metrics of which every family has been used, so that it shows.
+/// Returns metrics in which every family has a sample, so that all families are exported.
 fn populated_metrics() -> (Metrics, Gauges) {
     let member = MemberId(0x2e12_59d4_15f2_a040);
     let identity = Identity {
@@ -155,7 +156,7 @@ fn populated_metrics() -> (Metrics, Gauges) {
     (metrics, gauges)
 }
 
-/// The names of the families that a member can show.
+/// Returns the names of all metric families that a member can export.
 pub(crate) fn exported_families() -> BTreeSet<String> {
     let (metrics, gauges) = populated_metrics();
     parse_families(&metrics.render(&gauges))
@@ -181,7 +182,7 @@ fn every_family_has_the_type_labels_and_buckets_of_etcds() {
 #[test]
 fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     let documentation = include_str!("../../../../docs/reference/compatibility.md");
-    let section = { documentation.split("## Metrics").nth(1) }.expect("there is such a section");
+    let section = { documentation.split("## Metrics").nth(1) }.unwrap();
     let (etcd, exported) = (etcd_families(), exported_families());
     let mut absent = BTreeSet::new();
     let mut quorate_only = BTreeSet::new();
@@ -207,13 +208,16 @@ fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     }
     for name in etcd.keys() {
         let is_covered = exported.contains(name) || absent.contains(name);
-        assert!(is_covered, "{name} is neither shown nor said to be absent");
+        assert!(
+            is_covered,
+            "{name} is neither exported nor documented as absent"
+        );
     }
     let ours = { exported.into_iter() }.filter(|name| !etcd.contains_key(name));
     assert_eq!(
         quorate_only,
         ours.collect(),
-        "the metrics that etcd does not have"
+        "the documentation must list exactly the Quorate-only metrics"
     );
 }
 

@@ -1,35 +1,37 @@
-//! The dashboard and the alert rules of `docs/monitoring`: whatever they name is there.
+//! Checks that the dashboard and alert rules in `docs/monitoring` refer only to exported metrics
+//! and labels.
 
 use saphyr::{LoadableYamlNode as _, Yaml};
 
 use super::*;
 
-/// The expressions of the dashboard, with the panels that hold them.
+/// Returns the dashboard's queries, as (panel title, PromQL expression).
 fn dashboard() -> Vec<(String, String)> {
     let text = include_str!("../../../../docs/monitoring/dashboard.json");
-    let dashboard: serde_json::Value = serde_json::from_str(text).expect("it is JSON");
-    let panels = dashboard["panels"].as_array().expect("it has panels");
+    let dashboard: serde_json::Value = serde_json::from_str(text).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
     let mut expressions = Vec::new();
     for panel in panels.iter().filter(|panel| panel["type"] != "row") {
-        let title = panel["title"].as_str().expect("a panel has a title");
-        let targets = panel["targets"].as_array().expect("a panel asks something");
+        let title = panel["title"].as_str().unwrap();
+        let targets = panel["targets"].as_array().unwrap();
         assert!(!targets.is_empty(), "{title} is empty");
         for target in targets {
-            let expression = target["expr"].as_str().expect("a target has an expression");
+            let expression = target["expr"].as_str().unwrap();
             expressions.push((title.to_owned(), expression.to_owned()));
         }
     }
     expressions
 }
 
-/// The expressions of the rules, with the names of these.
+/// Returns the alert rules, as (alert name, PromQL expression). Asserts that each has a severity,
+/// summary and description.
 fn rules() -> Vec<(String, String)> {
     let text = include_str!("../../../../docs/monitoring/alerts.yaml");
-    let documents = Yaml::load_from_str(text).expect("it is YAML");
-    let groups = documents[0]["groups"].as_sequence().expect("it has groups");
+    let documents = Yaml::load_from_str(text).unwrap();
+    let groups = documents[0]["groups"].as_sequence().unwrap();
     let rules = groups
         .iter()
-        .flat_map(|group| group["rules"].as_sequence().expect("a group has rules"));
+        .flat_map(|group| group["rules"].as_sequence().unwrap());
     let required_field = |rule: &Yaml<'_>, field: &str| {
         let value = rule[field].as_str().unwrap_or_default().trim().to_owned();
         assert!(!value.is_empty(), "a rule without {field}");
@@ -49,7 +51,8 @@ fn rules() -> Vec<(String, String)> {
         .collect()
 }
 
-/// The metrics of an expression, each with the labels that it is asked by.
+/// Returns each selector in a PromQL expression, as the metric name and the labels that it matches
+/// on.
 fn selectors(expression: &str) -> Vec<(String, Vec<String>)> {
     let mut found = Vec::new();
     let mut rest = expression;
@@ -68,7 +71,7 @@ fn selectors(expression: &str) -> Vec<(String, Vec<String>)> {
     found
 }
 
-/// Where the braces close, but for those in quotes.
+/// Returns the offset of the closing brace, ignoring braces inside quotes.
 fn end_of_matchers(inside: &str) -> usize {
     let mut is_quoted = false;
     inside
@@ -76,13 +79,13 @@ fn end_of_matchers(inside: &str) -> usize {
             is_quoted ^= character == '"';
             character == '}' && !is_quoted
         })
-        .expect("braces close")
+        .unwrap()
 }
 
 fn matchers(inside: &str) -> Vec<String> {
     let mut labels = Vec::new();
     for (number, part) in inside.split('"').enumerate() {
-        // Every other part is a value.
+        // The odd-numbered parts are the quoted label values.
         if number % 2 == 0 && !part.is_empty() {
             labels.push(part.trim_matches([',', ' ', '=', '~', '!']).to_owned());
         }
@@ -90,12 +93,12 @@ fn matchers(inside: &str) -> Vec<String> {
     labels
 }
 
-/// The labels of `by (…)` and `without (…)`.
+/// Returns the labels in an expression's `by (...)` and `without (...)` clauses.
 fn grouping_labels(expression: &str) -> Vec<String> {
     let mut labels = Vec::new();
     for word in [" by (", " without ("] {
         for rest in expression.split(word).skip(1) {
-            let (list, _) = rest.split_once(')').expect("parentheses close");
+            let (list, _) = rest.split_once(')').unwrap();
             labels.extend(list.split(',').map(|label| label.trim().to_owned()));
         }
     }
@@ -106,17 +109,20 @@ fn grouping_labels(expression: &str) -> Vec<String> {
 fn dashboard_and_alerts_query_only_exported_metrics() {
     let (metrics, gauges) = populated_metrics();
     let families = parse_families(&metrics.render(&gauges));
-    // What Prometheus adds to each sample.
+    // Labels that Prometheus attaches when scraping, plus the histogram bucket label.
     let implicit_labels = ["job", "instance", "pod", "le"];
     let (dashboard, rules) = (dashboard(), rules());
-    assert!(dashboard.len() > 40 && rules.len() > 15, "all were read");
+    assert!(
+        dashboard.len() > 40 && rules.len() > 15,
+        "too few expressions were parsed"
+    );
     for (source, expression) in dashboard.iter().chain(&rules) {
         let mut labels: BTreeSet<String> = implicit_labels
             .iter()
             .map(|label| (*label).to_owned())
             .collect();
         let selectors = selectors(expression);
-        assert!(!selectors.is_empty(), "{source} asks for nothing");
+        assert!(!selectors.is_empty(), "{source} queries no metric");
         for (name, matched_labels) in &selectors {
             let family = ["_bucket", "_sum", "_count"]
                 .iter()
@@ -128,7 +134,7 @@ fn dashboard_and_alerts_query_only_exported_metrics() {
             }
             let schema = families
                 .get(family)
-                .unwrap_or_else(|| panic!("{source}: there is no {name}"));
+                .unwrap_or_else(|| panic!("{source}: {name} is not exported"));
             let is_histogram = schema.kind == "histogram";
             assert_eq!(is_histogram, family != name, "{source}: {name}");
             labels.extend(schema.labels.iter().cloned());

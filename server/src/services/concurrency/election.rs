@@ -19,7 +19,7 @@ use crate::services::caller::Caller;
 use crate::services::leader_watch::{ResponseStream, until_leaderless};
 use crate::services::{admission, kv};
 
-/// The service.
+/// The `v3electionpb.Election` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     pub(in crate::services) event_loop: EventLoop,
@@ -130,7 +130,8 @@ async fn campaign(
         lease,
     };
     let waited = wait_for_older(caller, &prefix, entry.create_revision).await;
-    // A candidate whose wait failed keeps its place, and may come back; only a call that was given up gives it up.
+    // Keep the key even if the wait failed, so that the candidate can retry without losing its
+    // position. Only a canceled call deletes the key.
     guard.keep();
     waited?;
     Ok(epb::CampaignResponse {
@@ -139,7 +140,7 @@ async fn campaign(
     })
 }
 
-/// Changes what the leader says.
+/// Updates the leader's value. Fails if the leader's key has been deleted or recreated.
 async fn proclaim(
     caller: &Caller,
     leader: &epb::LeaderKey,
@@ -169,26 +170,28 @@ async fn read_leader(caller: &Caller, prefix: &Bytes) -> Result<pb::RangeRespons
     kv::range_as(caller, first).await
 }
 
-/// Sees what the leaders of an election say, one after the other.
+/// The state of an `Observe` call, which streams the values proclaimed by an election's successive
+/// leaders.
 struct Observer {
     caller: Caller,
     prefix: Bytes,
     state: ObserverState,
-    /// Seen, and not told yet.
+    /// Responses that have not been sent yet.
     pending: VecDeque<epb::LeaderResponse>,
 }
 
 enum ObserverState {
-    /// The queue has to be read.
+    /// The current leader is unknown, so the queue must be read.
     NeedsRead,
-    /// There is no candidate.
+    /// The queue is empty and is being watched for the first candidate.
     AwaitingCandidate(InternalWatch),
-    /// The place of this leader.
+    /// The current leader's key is being watched.
     WatchingLeader(InternalWatch),
 }
 
 impl Observer {
-    /// The next thing that a leader says; none when the queue could not be read, which ends the stream as in etcd.
+    /// Returns the next leader value. Returns `None` if reading the queue fails, which ends the
+    /// stream as in etcd.
     async fn next(&mut self) -> Option<epb::LeaderResponse> {
         loop {
             if let Some(response) = self.pending.pop_front() {
@@ -240,7 +243,7 @@ impl Observer {
         }
     }
 
-    /// There is a leader: what it says now, and from now on.
+    /// Queues the new leader's current value and starts watching its key for changes.
     fn on_leader(&mut self, header: pb::ResponseHeader, kv: KeyValue) {
         let watch = InternalWatch::key(
             self.caller.event_loop(),

@@ -1,4 +1,5 @@
-//! A watch that the member itself keeps, on the hub of this event loop.
+//! Server-side watches for the Lock and Election services, registered in the event loop's watch
+//! hub.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -11,19 +12,19 @@ use quorate_proto::mvccpb::event::EventType;
 
 use crate::event_loop::EventLoop;
 
-/// A stream with one watch; dropping it ends both.
+/// A watch stream with a single watch. Dropping it cancels the watch and closes the stream.
 pub(super) struct InternalWatch {
     event_loop: EventLoop,
     id: StreamId,
 }
 
 impl InternalWatch {
-    /// Watches a key from a revision on.
+    /// Watches one key, starting at `start_revision`.
     pub(super) fn key(event_loop: &EventLoop, key: Bytes, start_revision: i64) -> Self {
         Self::range(event_loop, key, Bytes::new(), start_revision)
     }
 
-    /// Watches a range of keys from a revision on.
+    /// Watches a key range, starting at `start_revision`.
     pub(super) fn range(
         event_loop: &EventLoop,
         key: Bytes,
@@ -50,7 +51,8 @@ impl InternalWatch {
         }
     }
 
-    /// The next response that has events; none when the watch has ended, since what it wants was compacted.
+    /// Returns the next response that has events, or `None` if the watch was canceled because its
+    /// revision was compacted.
     pub(super) async fn next_events(&mut self) -> Option<pb::WatchResponse> {
         loop {
             let mut response = self.next().await;
@@ -66,7 +68,8 @@ impl InternalWatch {
         }
     }
 
-    /// Waits until a key of this watch is deleted, or until it cannot be known any more whether one was.
+    /// Waits until a watched key is deleted, or until compaction cancels the watch, in which case a
+    /// deletion may have been missed.
     pub(super) async fn wait_for_delete(mut self) {
         while let Some(response) = self.next_events().await {
             let mut events = response.events.iter();

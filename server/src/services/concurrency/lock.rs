@@ -10,7 +10,7 @@ use crate::event_loop::EventLoop;
 use crate::services::caller::Caller;
 use crate::services::kv;
 
-/// The service.
+/// The `v3lockpb.Lock` gRPC service.
 #[derive(Clone, Debug)]
 pub(crate) struct Lock {
     pub(in crate::services) event_loop: EventLoop,
@@ -60,7 +60,7 @@ async fn lock(
     }
     let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
     wait_for_older(caller, &prefix, entry.create_revision).await?;
-    // The lease may have ended meanwhile.
+    // Verify that the key still exists, because its lease may have expired during the wait.
     let own = pb::RangeRequest {
         key: entry.key.clone(),
         ..Default::default()

@@ -1,10 +1,11 @@
-//! The Lock and Election services: both are a queue of keys below a name.
+//! The Lock and Election services, both implemented as a FIFO queue of keys under a common prefix.
 //!
-//! A **place** is the key `NAME/LEASE`, the lease in hexadecimal. The place that was made first holds the lock, or leads;
-//! the others wait until all that are older are gone. A place ends with its lease, or when it is deleted. Everything goes
-//! through the same calls as a client's own, in the name of the caller.
+//! Each waiter creates a queue key `NAME/LEASE`, with the lease ID in hexadecimal. The key with the
+//! lowest create revision holds the lock or is the leader; every other waiter blocks until all
+//! older keys are gone. A key is removed when its lease expires or when it is deleted. All
+//! operations use the regular KV and Lease code with the caller's permissions.
 //!
-//! etcd answers every error of these services with the code Unknown, whatever went wrong; so does this.
+//! As in etcd, every error from these services has the gRPC code `Unknown`.
 
 mod election;
 mod internal_watch;
@@ -25,15 +26,16 @@ use super::{kv, lease, mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 
-/// Seconds of a lease that is granted because the caller brought none; etcd's value.
+/// The TTL in seconds of the lease that is granted when the request has none, as in etcd.
 const SESSION_TTL: i64 = 60;
 
-/// The error as these services show it.
+/// Replaces the status code with `Unknown`, which etcd uses for all Lock and Election errors.
 fn to_unknown_status(error: Status) -> Status {
     Status::unknown(error.message())
 }
 
-/// The lease that a place hangs on: the caller's, or a new one.
+/// Returns the lease to attach to a queue key: `lease` if it is nonzero, otherwise a newly granted
+/// lease.
 async fn session_lease(caller: &Caller, lease: i64) -> Result<i64, Status> {
     if lease != 0 {
         return Ok(lease);
@@ -46,22 +48,24 @@ async fn session_lease(caller: &Caller, lease: i64) -> Result<i64, Status> {
     Ok(lease::grant_as(caller, grant).await?.id)
 }
 
-/// What stands before the lease in the keys of a queue.
+/// Returns the key prefix `NAME/` of a queue.
 fn prefix_of(name: &[u8]) -> Bytes {
     Bytes::from([name, b"/"].concat())
 }
 
-/// The end of a queue's keys: its prefix ends with a slash, and `0` is the byte after that.
+/// Returns the exclusive end of a queue's key range, by replacing the prefix's trailing `/` with
+/// the next byte, `0`.
 fn end_of(prefix: &Bytes) -> Bytes {
     Bytes::from([&prefix[..prefix.len() - 1], b"0"].concat())
 }
 
-/// A place in a queue. Unless it is kept, it is given up when it is dropped: so it ends with the call that waits in it. It
-/// stays if another call has taken it over since: a client that hears nothing asks again, with the same lease.
+/// Deletes a queue key on drop, unless `keep` was called, so that a canceled call leaves the queue.
+/// The key is not deleted if another call has claimed it since, which happens when a client retries
+/// with the same lease.
 struct QueueKeyGuard {
     event_loop: EventLoop,
     key: Bytes,
-    /// The revision at which this call took it.
+    /// The key's mod revision when this call claimed it.
     claim_revision: i64,
     identity: Identity,
     is_kept: bool,
@@ -108,19 +112,21 @@ impl Drop for QueueKeyGuard {
     }
 }
 
-/// The place of a lease in a queue.
+/// A lease's key in a lock or election queue.
 struct QueueEntry {
     key: Bytes,
     header: Option<pb::ResponseHeader>,
-    /// The revision that made it.
+    /// The key's create revision, which determines its position in the queue.
     create_revision: i64,
-    /// The revision at which this call took it: a later one if the lease had it already.
+    /// The key's mod revision when this call claimed it. It can be later than the create revision
+    /// if the key already existed.
     claim_revision: i64,
-    /// Whether it is the first in the queue.
+    /// Whether the key is at the head of the queue.
     is_first: bool,
 }
 
-/// Takes a place for this lease at the end of the queue, or takes over the one that it has.
+/// Appends a key for `lease` to the queue. If the lease already has a key, claims that key and
+/// keeps its position.
 async fn enqueue(
     caller: &Caller,
     prefix: &Bytes,
@@ -181,13 +187,14 @@ async fn enqueue(
             claim_revision: existing.mod_revision,
             is_first: first_created == Some(created),
         };
-        // A holder that was the first from the beginning has no call that waits.
+        // A key that was at the head of the queue from its creation has no waiting call that could
+        // delete it, so it needs no rewrite if its value is unchanged.
         if existing.value == value && was_first(caller, prefix, created).await {
             return Ok(entry);
         }
         let claim = if_created_at(&key, created, vec![write.clone()], Vec::new());
         let written = kv::txn_as(caller, claim).await?;
-        // If not, the place was given up just now.
+        // If the transaction failed, the key has just been deleted, so retry.
         if written.succeeded {
             let revision = written.header.as_ref().map_or(0, |header| header.revision);
             return Ok(QueueEntry {
@@ -198,7 +205,8 @@ async fn enqueue(
     }
 }
 
-/// Whether this place was the first one when it was made. What is compacted counts as a no.
+/// Returns whether the key created at revision `created` was at the head of the queue at that
+/// revision. Returns `false` if the read fails, for example because the revision is compacted.
 async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     let at_creation = pb::RangeRequest {
         limit: 1,
@@ -213,7 +221,7 @@ async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     })
 }
 
-/// Waits until every place is gone that was made before this revision.
+/// Waits until all queue keys created before revision `created` have been deleted.
 async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result<(), Status> {
     loop {
         let predecessor_request = pb::RangeRequest {
@@ -232,7 +240,7 @@ async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result
     }
 }
 
-/// The places of a queue by the time they were made.
+/// Builds a range request for all keys of a queue, sorted by create revision.
 fn queue_range(prefix: &Bytes, order: pb::range_request::SortOrder) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
@@ -260,7 +268,8 @@ fn delete(key: Bytes) -> pb::RequestOp {
     }))
 }
 
-/// A transaction on whether this revision made a key; 0 is that there is none.
+/// Builds a transaction that tests whether the create revision of `key` equals `created`. A value
+/// of 0 tests that the key does not exist.
 fn if_created_at(
     key: &Bytes,
     created: i64,
@@ -280,7 +289,7 @@ fn if_created_at(
     }
 }
 
-/// As Go writes it: a negative number with its sign.
+/// Formats a number like Go's `%x`: a negative number has a minus sign instead of two's complement.
 fn hexadecimal(number: i64) -> String {
     let sign = if number < 0 { "-" } else { "" };
     format!("{sign}{:x}", number.unsigned_abs())

@@ -1,6 +1,7 @@
-//! The calls of the matrix: every RPC, and where it matters whose keys it is about, one call for each case.
+//! The rows of the authorization matrix: every RPC, with one row per case where the result depends
+//! on the keys.
 //!
-//! `k/` is what the users' role is for, `x/` is nobody's but root's.
+//! The test users' roles cover the prefix `k/`. Only root may access `x/`.
 
 use prost::Message;
 use quorate_proto::authpb::permission::Type;
@@ -14,15 +15,15 @@ use super::requests::{
     range_request, role_add, role_grant, user_add, user_grant, watch_request,
 };
 
-/// The lease that a row is about; its rows grant it first.
+/// ID of the lease that rows operate on. Each row that needs the lease grants it during setup.
 const LEASE: i64 = 700;
-/// No member has this id, and no lease.
+/// An ID that matches no member and no lease.
 const UNKNOWN_ID: i64 = 4711;
 
-/// One call, encoded.
+/// A gRPC method and its encoded request.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
-    /// As in `KV/Range`, with the package for those that are not etcd's own.
+    /// The method, such as `KV/Range`. Services outside `etcdserverpb` include their package name.
     pub(crate) method: &'static str,
     pub(crate) message: Vec<u8>,
 }
@@ -31,11 +32,11 @@ pub(crate) struct Call {
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) call: Call,
-    /// What is special about it.
+    /// A label that distinguishes rows of the same method.
     pub(crate) case: &'static str,
-    /// What root does first; it must succeed.
+    /// Setup calls, made as root. They must succeed.
     pub(crate) before: Vec<Call>,
-    /// What root does afterwards, whatever came of the call.
+    /// Cleanup calls, made as root whatever the result of `call`.
     pub(crate) after: Vec<Call>,
 }
 
@@ -50,7 +51,8 @@ impl Row {
         self
     }
 
-    /// With a lease, which has a key unless that is empty.
+    /// Adds setup that grants [`LEASE`] and attaches `key` to it, unless `key` is empty, and
+    /// cleanup that revokes it.
     fn with_lease(self, key: &str) -> Self {
         let leased_row = self
             .before(call("Lease/LeaseGrant", lease_grant(LEASE)))
@@ -68,7 +70,7 @@ impl Row {
     }
 }
 
-/// A call, whose message must be that of the method.
+/// Encodes a call. `message` must be the request type of `method`.
 pub(crate) fn call(method: &'static str, message: impl Message) -> Call {
     Call {
         method,
@@ -85,7 +87,7 @@ fn row(method: &'static str, case: &'static str, message: impl Message) -> Row {
     }
 }
 
-/// What there is before the matrix begins.
+/// Returns the calls that create the initial keys, roles and users.
 pub(crate) fn furniture() -> Vec<Call> {
     let mut calls = vec![
         call("KV/Put", put_request("k/a")),
@@ -110,7 +112,7 @@ pub(crate) fn furniture() -> Vec<Call> {
     calls
 }
 
-/// All rows, in the order of the table.
+/// Returns all rows in table order.
 pub(crate) fn rows() -> Vec<Row> {
     let mut rows = Vec::new();
     rows.extend(reads());

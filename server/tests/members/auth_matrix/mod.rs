@@ -1,11 +1,12 @@
-//! Every RPC, called by everybody who may come: what is answered, as a table.
+//! Authorization matrix: calls every RPC as every kind of caller and records the responses in a
+//! table.
 //!
-//! This is the program that makes the table, from whatever server it is pointed at; the table in `table.txt` is what
-//! etcd 3.7.4 answers. It knows messages and paths, but no rule of who may do what.
+//! The matrix runs against any server, and `table.txt` holds the result for etcd 3.7.4. This module
+//! builds only requests; it has no knowledge of the authorization rules.
 //!
 //! ```text
-//!   rows: calls (calls.rs)      columns: auth off, no token, ..., root, names of certificates
-//!   cell: what root prepares ─► the call ─► code and text ─► what root puts back
+//!   rows: calls (calls.rs)      columns: auth off, no token, ..., root, certificate names
+//!   cell: setup as root ─► the call ─► status code and message ─► cleanup as root
 //! ```
 
 mod calls;
@@ -30,30 +31,30 @@ use tonic::{Request, Status};
 
 use self::calls::{Call, Row};
 
-/// How long a stream may keep silent.
+/// Timeout for one call, including the wait for a stream's first message.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The users that come by certificate; the last one is not there.
+/// Common names of the client certificates. The last one matches no user.
 pub(crate) const CERTIFICATES: [&str; 3] = ["alice", "root", "unknown"];
 
-/// One member, through its two doors.
+/// Connections to the member under test, with and without client certificates.
 #[derive(Debug)]
 pub(crate) struct Doors {
-    /// Where certificates play no part.
+    /// A plaintext connection, which has no client certificate.
     pub(crate) plain: Channel,
-    /// One connection for each of [`CERTIFICATES`].
+    /// One TLS connection for each name in [`CERTIFICATES`], in the same order.
     pub(crate) by_certificate: Vec<Channel>,
 }
 
-/// Who comes.
+/// The credentials that a call is made with. Each caller is one column of the matrix.
 #[derive(Clone, Copy, Debug)]
 enum Caller {
-    /// While auth is off.
+    /// A caller without credentials while auth is disabled.
     AuthDisabled,
     NoToken,
     WrongToken,
     User(&'static str),
-    /// By a number of [`CERTIFICATES`].
+    /// A caller with the client certificate at this index of [`CERTIFICATES`].
     Certificate(usize),
 }
 
@@ -70,18 +71,18 @@ const COLUMNS: [(&str, Caller); 10] = [
     ("CN unknown", Caller::Certificate(2)),
 ];
 
-/// What was answered to whom: rows with a text for each column.
+/// The result of the matrix: each row's name, with the column name and response of each cell.
 pub(crate) type Table = Vec<(String, Vec<(&'static str, String)>)>;
 
-/// A member on which the matrix runs.
+/// Runs the matrix against one member and tracks that member's auth state.
 struct Runner {
     connections: Doors,
-    /// Of users who have logged in.
+    /// Cached auth tokens, by user name.
     tokens: BTreeMap<&'static str, String>,
     auth_enabled: bool,
 }
 
-/// Runs all of the matrix on an empty member.
+/// Runs the whole matrix against a member that has no data yet.
 pub(crate) async fn run(connections: Doors) -> Result<Table, String> {
     let mut runner = Runner {
         connections,
@@ -104,7 +105,8 @@ pub(crate) async fn run(connections: Doors) -> Result<Table, String> {
     Ok(table)
 }
 
-/// The table as text: for each call the answers, and to whom each is given.
+/// Formats the table as text: each call, followed by its distinct responses and the callers that
+/// received them.
 pub(crate) fn render(table: &Table) -> String {
     let mut text = String::new();
     for (row_name, responses) in table {
@@ -118,16 +120,15 @@ pub(crate) fn render(table: &Table) -> String {
                 None => columns.push((describe_response, vec![column])),
             }
         }
-        writeln!(text, "{row_name}").expect("a string takes anything");
+        writeln!(text, "{row_name}").unwrap();
         for (describe_response, columns) in columns {
-            writeln!(text, "    {describe_response}  <- {}", columns.join(", "))
-                .expect("as before");
+            writeln!(text, "    {describe_response}  <- {}", columns.join(", ")).unwrap();
         }
     }
     text
 }
 
-/// A connection on which a certificate is shown.
+/// Opens a gRPC connection over TLS with the settings and client certificate in `info`.
 pub(crate) async fn connect_as(address: String, info: &TlsInfo) -> Result<Channel, String> {
     let tls = ClientTls::new(info).map_err(|error| error.to_string())?;
     let tls = tls.with_alpn_protocols(&["h2"]);
@@ -175,7 +176,7 @@ impl Runner {
             self.auth_enabled = self.fetch_auth_enabled().await?;
         }
         for call in &row.after {
-            // What the call has not done cannot be undone.
+            // Ignore errors, because cleanup fails if the call under test had no effect.
             let _ = self.call_as_root(call).await;
         }
         Ok(match describe_response {
@@ -184,7 +185,7 @@ impl Runner {
         })
     }
 
-    /// Auth is on afterwards, or it is off.
+    /// Enables or disables auth, unless it is already in that state.
     async fn set_auth_enabled(&mut self, enabled: bool) -> Result<(), String> {
         if self.auth_enabled == enabled {
             return Ok(());
@@ -208,7 +209,7 @@ impl Runner {
         Ok(status.map_err(|error| error.to_string())?.enabled)
     }
 
-    /// Makes a call as root, which must succeed.
+    /// Makes `call` as root. Returns an error if the call fails.
     async fn call_as_root(&mut self, call: &Call) -> Result<(), String> {
         let token = if self.auth_enabled {
             Some(self.token("root").await?)
@@ -239,7 +240,7 @@ impl Runner {
     }
 }
 
-/// What a visitor is told, in words.
+/// Makes `call` and describes a successful response as text for the table.
 async fn describe_response(
     channel: Channel,
     call: &Call,
@@ -263,7 +264,8 @@ async fn describe_response(
     })
 }
 
-/// The first message of the answer; of calls that do not go on for ever only once they have ended well.
+/// Makes `call` and returns the first response message. Unless the response stream is endless, also
+/// waits for the final status.
 async fn first_message(
     channel: Channel,
     call: &Call,
@@ -280,13 +282,14 @@ async fn first_message(
             Some((service, _)) if service.contains('.') => format!("/{}", call.method),
             _ => format!("/etcdserverpb.{}", call.method),
         };
-        let path = method.parse().expect("the methods are paths");
+        let path = method.parse().unwrap();
         let mut request = Request::new(outgoing);
         if let Some(token) = &token {
-            let token = token.parse().expect("tokens are ASCII");
+            let token = token.parse().unwrap();
             request.metadata_mut().insert("token", token);
         }
-        // Who asks once must say that this was all.
+        // Keep the request stream open only for bidirectional RPCs. The others wait for it to
+        // close.
         let mut responses = if stays_open {
             let request = request.map(|outgoing| outgoing.chain(tokio_stream::pending()));
             grpc.streaming(request, path, RawCodec).await?.into_inner()
@@ -301,7 +304,7 @@ async fn first_message(
     result.unwrap_or_else(|_| Err(Status::deadline_exceeded("nobody answers")))
 }
 
-/// Messages as they are.
+/// A gRPC codec that passes already encoded messages through unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 struct RawCodec;
 

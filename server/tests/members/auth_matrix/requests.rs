@@ -1,11 +1,11 @@
-//! The messages that the calls of the matrix are made of.
+//! Request builders for the authorization matrix.
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
-/// The password of a user.
+/// Returns the password of the test user `user`.
 pub(crate) fn password(user: &str) -> String {
     format!("password of {user}")
 }
@@ -85,7 +85,7 @@ pub(super) fn role_add(name: &str) -> pb::AuthRoleAddRequest {
     pb::AuthRoleAddRequest { name: name.into() }
 }
 
-/// Leave to act on all of `k/`.
+/// Builds a request that grants `role` the permission `kind` on the prefix `k/`.
 pub(super) fn role_grant(role: &str, kind: Type) -> pb::AuthRoleGrantPermissionRequest {
     pb::AuthRoleGrantPermissionRequest {
         name: role.into(),

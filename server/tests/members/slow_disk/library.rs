@@ -1,5 +1,5 @@
-//! A disk that does not answer: loaded before the C library, it holds up each `fdatasync` while the test has locked the file
-//! that `SLOW_DISK` names. The test compiles it by itself.
+//! An `LD_PRELOAD` library that simulates a stalled disk. It blocks every `fdatasync` while the
+//! test holds a lock on the file named by `SLOW_DISK`. The test compiles this file with `rustc`.
 
 use std::ffi::{c_int, c_long};
 use std::fs::File;
@@ -13,13 +13,13 @@ const FDATASYNC: c_long = 75;
 #[cfg(target_arch = "aarch64")]
 const FDATASYNC: c_long = 83;
 
-/// Stands in for that of the C library.
+/// Overrides libc's `fdatasync`.
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(file: c_int) -> c_int {
     let hold = std::env::var_os("SLOW_DISK").and_then(|path| File::open(path).ok());
     if let Some(hold) = hold {
-        hold.lock_shared().expect("a file can be locked");
+        hold.lock_shared().unwrap();
     }
-    // SAFETY: The call takes a number and touches no memory.
+    // SAFETY: The system call takes only a file descriptor and accesses no memory.
     unsafe { syscall(FDATASYNC, file) as c_int }
 }

@@ -1,16 +1,18 @@
-//! Judges a run when it has ended: the committed log is known by then, and everything that clients saw must follow
-//! from it.
+//! Log-based checker. After a run, it replays the committed Raft log on a reference model and
+//! verifies the client history against the results.
 //!
-//! ```text
-//!   write    its entry is in the log once, with the answer that was given, after all that was answered before it came
-//!   read     the model's answer at the revision of its header, not older than anything answered before it came
-//!   watch    the history, each event once, in order, without gaps (the checker of quorate-sim)
-//!   lease    not ended by expiry before its last renewal and its TTL have passed; its keys went with it
-//!   lock     at the revision at which a client came in its own key was the first (the checker of quorate-sim)
-//! ```
+//! - A write appears in the log exactly once, with the result that the client received, and after
+//!   every write that completed before it was invoked.
+//! - A read matches the model at the revision in its header. A linearizable read is no older than
+//!   any response that completed before it was invoked.
+//! - A watch delivers each event once, in order and without gaps (checked by `quorate-sim`).
+//! - A lease does not expire until its TTL has passed since the last renewal, and its keys are
+//!   deleted with it.
+//! - A lock is acquired only at a revision where the client's key is the oldest (checked by
+//!   `quorate-sim`).
 //!
-//! The log is what members have appended, up to what all have applied: `ledger` of quorate-sim gives each entry its
-//! result by the model. Nothing a client was told may be missing from it, however often processes or power went.
+//! The log consists of the entries that the members appended, up to the index that all of them
+//! applied. Every acknowledged write must be in it, regardless of crashes and power loss.
 
 use std::collections::BTreeMap;
 
@@ -28,11 +30,11 @@ use quorate_sim::model::Model;
 pub use crate::compat::checker::*;
 use crate::history::{Call, CallResponse, History, Outcome, Request, WatchHistory};
 
-/// Starts the violation for an event that a watch has not received. Callers retry on it, because
-/// the event may still be in flight.
+/// Prefix of the violation message for an event that a watch has not received. Callers retry on
+/// this violation, because the event may still be in flight.
 pub(crate) const MISSED_EVENT: &str = "a watch missed an event";
 
-/// Facts that are compared here only, by property.
+/// The number of checks performed for each property that only this crate checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckCounts(pub BTreeMap<&'static str, u64>);
 
@@ -52,24 +54,26 @@ impl CheckCounts {
     }
 }
 
-/// What a run is judged by.
+/// Checks a client history against the committed Raft log.
 pub struct LogChecker {
-    /// The committed log.
+    /// The committed log, with the reference model's result for each entry.
     pub ledger: Ledger,
-    /// When each entry was appended, or had been at the latest; nothing if that is not known.
+    /// For each entry, an upper bound on the time at which it was appended, if one is known.
     appended_by_ns: Vec<Option<u64>>,
-    /// Entries by what was asked: requests are told apart by their values.
+    /// Raft indexes by encoded request. Unique values make each put and transaction
+    /// distinguishable.
     by_request: BTreeMap<Vec<u8>, Vec<u64>>,
-    /// Facts of the checkers of quorate-sim.
+    /// The number of checks performed for each property that is shared with `quorate-sim`.
     pub facts: Facts,
-    /// The call that shows what is wrong, by its place in the history.
+    /// The position in [`History::calls`] of the call that violated a property.
     pub blamed: Option<usize>,
-    /// Facts of the checkers here.
+    /// The number of checks performed for each property that only this crate checks.
     pub own: CheckCounts,
 }
 
 impl LogChecker {
-    /// Lets the model apply the log. `appended` knows when an entry had been appended at the latest.
+    /// Applies `entries` to the reference model. `appended_by` returns an upper bound on the time
+    /// at which an entry was appended, in nanoseconds.
     pub fn new(
         entries: Vec<Entry>,
         appended_by: impl Fn(&Committed) -> Option<u64>,
@@ -99,7 +103,7 @@ impl LogChecker {
         }
     }
 
-    /// Judges everything that clients saw.
+    /// Checks all calls, watches, leases and locks in `history`, and returns the first violation.
     pub fn check(&mut self, history: &History) -> Result<(), Violation> {
         self.check_calls(&history.calls)?;
         for watch_history in &history.watches {
@@ -109,7 +113,7 @@ impl LogChecker {
         self.check_locks(&history.calls)
     }
 
-    /// The indexes of the entries that carry a request.
+    /// Returns the Raft indexes of the entries that contain `request`.
     pub fn entries_of(&self, request: &Request) -> &[u64] {
         let Some(entry) = request.proposal() else {
             return &[];
@@ -119,7 +123,8 @@ impl LogChecker {
     }
 
     fn check_calls(&mut self, calls: &[Call]) -> Result<(), Violation> {
-        // What was known to be done by when: calls come in the order of their ends.
+        // For each call, in completion order: its completion time, and the highest Raft index and
+        // revision acknowledged by then. Calls that are invoked later must not go below these.
         let mut completed: Vec<(u64, u64, i64)> = Vec::new();
         let (mut index_max, mut revision_max) = (0, 0);
         for (position, call) in calls.iter().enumerate() {
@@ -144,7 +149,7 @@ impl LogChecker {
         Ok(())
     }
 
-    /// Judges a call; gives its entry's index if it is known to have one.
+    /// Checks one call. For an acknowledged write, returns the Raft index of its entry.
     fn check_call(
         &mut self,
         call: &Call,
@@ -190,7 +195,9 @@ impl LogChecker {
         let received = normalize(response);
         let ledger = &self.ledger;
         let explains_response = |index: &&u64| {
-            let committed = ledger.get(**index).expect("an index of the ledger");
+            let committed = ledger
+                .get(**index)
+                .expect("`by_request` holds only indexes of the ledger");
             let applied = committed.applied.as_ref().map(|(_, applied)| applied);
             **index > floor_index
                 && applied.is_some_and(|applied| {
@@ -232,7 +239,8 @@ impl LogChecker {
             request,
             result: &Ok(normalized),
             revision,
-            // Whether it was compacted when it was read is not known; that it was answered says that it was not.
+            // The compact revision at the time of the read is unknown, but a successful response
+            // implies that the requested revision was not compacted.
             compacted: -1,
         };
         let (property, floor) = if request.serializable {
@@ -273,7 +281,8 @@ impl LogChecker {
         })
     }
 
-    /// A client that was let in had its key, and was alone.
+    /// Checks mutual exclusion: a client that acquired the lock owned its key and was the only
+    /// holder.
     fn check_locks(&mut self, calls: &[Call]) -> Result<(), Violation> {
         let mut locks = Locks::default();
         for call in calls {
@@ -296,7 +305,8 @@ impl LogChecker {
         Ok(())
     }
 
-    /// A lease that ended by expiry was appended for it no earlier than its TTL after its last renewal began.
+    /// Checks that no lease expired early. The entry that expires a lease must be appended at least
+    /// one TTL after the last successful renewal was invoked.
     fn check_leases(&mut self, calls: &[Call]) -> Result<(), Violation> {
         for grant in calls {
             let (Request::Grant(request), Outcome::Answered(CallResponse::Grant(granted))) =
@@ -306,7 +316,7 @@ impl LogChecker {
             };
             let revoke = pb::LeaseRevokeRequest { id: request.id };
             let revoked = Request::Revoke(revoke);
-            // A client that ended it itself may do so at any time.
+            // A client may revoke its own lease at any time.
             if calls.iter().any(|call| call.request == revoked) {
                 continue;
             }
@@ -335,8 +345,8 @@ impl LogChecker {
     }
 }
 
-/// Whether a client may be told this of what an entry came to. A compaction's header names the revision at which it was
-/// answered: etcd looks when the work is done.
+/// Returns whether the client's response is consistent with the model's result for the entry. A
+/// compaction may report a later revision, because etcd fills in the header after the work is done.
 fn matches_applied(received: &Response, applied: &Response) -> bool {
     let revision = |it: &pb::CompactionResponse| it.header.as_ref().map(|it| it.revision);
     match (received, applied) {
@@ -358,7 +368,7 @@ fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {
     }
 }
 
-/// The answer as the model gives it: a header knows only its revision.
+/// Converts a response for comparison with the model, whose headers contain only the revision.
 fn normalize(call_response: &CallResponse) -> Response {
     let mut call_response = call_response.clone();
     let header = match &mut call_response {

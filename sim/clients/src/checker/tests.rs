@@ -1,4 +1,4 @@
-//! Each property that is judged here only, against a history that breaks it.
+//! Tests that the log-based checker detects a history that violates each of its properties.
 
 use quorate_proto::v3lockpb;
 
@@ -26,7 +26,7 @@ fn entry_of(index: u64, fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Entr
     Entry::normal(1, index, request.encode_to_vec().into())
 }
 
-/// A judge of a log whose entries were appended a second apart, the first at one second.
+/// Returns a checker for a log in which entry `n` was appended at `n` seconds.
 fn new_checker(entries: Vec<Entry>) -> LogChecker {
     LogChecker::new(entries, |it| Some(it.entry.index * SECOND), 1)
 }
@@ -116,7 +116,7 @@ fn detects_stale_read() {
     assert_eq!(
         check_history(vec![entry()], vec![read(1)]),
         Ok(()),
-        "nothing was answered"
+        "the read is valid if no write was acknowledged before it"
     );
 }
 
@@ -180,7 +180,11 @@ fn detects_early_lease_expiry() {
         Err("lease.not-early")
     );
     let late = check_history(entries(6), vec![granted(), renewed(2 * SECOND)]);
-    assert_eq!(late, Err("lease.not-early"), "it was renewed");
+    assert_eq!(
+        late,
+        Err("lease.not-early"),
+        "the renewal extends the lease"
+    );
     assert_eq!(
         check_history(entries(7), vec![granted(), renewed(2 * SECOND)]),
         Ok(())

@@ -1,7 +1,8 @@
-//! A network of this process alone: one namespace for each member, and this process as the [switch](switch) between them.
+//! A private virtual network. Each member gets a network namespace, and this process acts as the
+//! Ethernet [switch](switch) between them.
 //!
-//! The process begins again in namespaces of its own (`unshare`), as root or as a user who may have them; all of it is
-//! gone when the process ends.
+//! The process first re-executes itself under `unshare`, which needs root or unprivileged user
+//! namespaces. The whole network disappears when the process exits.
 //!
 //! ```text
 //!   this process, 10.77.0.254 ── switch ─┬── member, 10.77.0.1
@@ -22,44 +23,46 @@ pub use crate::compat::network::*;
 pub use switch::LinkQuality;
 use switch::Switch;
 
-/// Set for the process that is in namespaces of its own.
+/// The environment variable that marks a process as already re-executed in private namespaces.
 const IN_NAMESPACES_VAR: &str = "IN_OWN_NAMESPACES";
-/// This process's own number among the hosts.
+/// The host number (the last octet of the address) of this process, in which the clients run.
 const CLIENT_HOST: u8 = 254;
-/// What must be permitted: everything that is done later.
+/// A shell script that tries the privileged operations needed to build the network.
 const CAPABILITY_PROBE: &str = "mount -t tmpfs tmpfs /run && ip link set lo up && ip tuntap add mode tap name probe && ip netns add inner \
                      && ip link set probe netns inner && ip netns exec inner true";
 
-/// The switch, and the addresses that have been given.
+/// A virtual switch and the hosts attached to it.
 pub struct Network {
     host_count: Cell<u8>,
-    /// Where the switch works, beside whatever this process does. There until the end.
+    /// A dedicated runtime, so the switch forwards frames even while the caller is busy. `None`
+    /// only during drop.
     runtime: Option<Runtime>,
     switch: Arc<Switch>,
 }
 
-/// A namespace with a card on the switch.
+/// A network namespace with a TAP device that is attached to the switch.
 #[derive(Clone)]
 pub struct Host {
     number: u8,
     name: String,
-    /// Its address.
+    /// The host's IPv4 address.
     pub address: String,
     switch: Arc<Switch>,
 }
 
-/// Lets this process begin again where it may make networks. Returns if it is there already, or why it cannot be.
+/// Re-executes this process in private network and mount namespaces. Returns `Ok` in the
+/// re-executed process, or an error if the namespaces cannot be created.
 pub fn enter() -> Result<(), String> {
     reexec_in_namespaces(CAPABILITY_PROBE)
 }
 
-/// The same without any way out, nor in: there is nothing but 127.0.0.1.
+/// Re-executes this process like [`enter`], in a namespace that has only the loopback interface.
 pub fn enter_loopback_only() -> Result<(), String> {
     reexec_in_namespaces("ip link set lo up")?;
     run("ip link set lo up")
 }
 
-/// Whether [`enter`] would succeed, or why not.
+/// Checks that [`enter`] would succeed, without re-executing this process.
 pub fn check() -> Result<(), String> {
     unshare_flags(CAPABILITY_PROBE).map(|_| ())
 }
@@ -79,7 +82,8 @@ fn reexec_in_namespaces(probe: &str) -> Result<(), String> {
     Err(format!("unshare: {error}"))
 }
 
-/// The flags with which `unshare` makes namespaces in which something can be done.
+/// Returns `unshare` flags under which `probe` succeeds, trying first without a user namespace and
+/// then with one.
 fn unshare_flags(probe: &str) -> Result<&'static [&'static str], String> {
     let as_root: &[_] = &["--net", "--mount"];
     let as_user: &[_] = &["--map-root-user", "--net", "--mount"];
@@ -99,7 +103,7 @@ fn unshare_flags(probe: &str) -> Result<&'static [&'static str], String> {
 }
 
 impl Network {
-    /// The switch, with this process on it; [`enter`] has succeeded.
+    /// Starts the switch and attaches this process to it. Call [`enter`] first.
     pub fn new() -> Result<Self, String> {
         run("mount -t tmpfs tmpfs /run")?;
         run("ip link set lo up")?;
@@ -128,7 +132,9 @@ impl Network {
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime.as_ref().expect("it is there until the end")
+        self.runtime
+            .as_ref()
+            .expect("the runtime is taken only in drop")
     }
 
     fn create_tap(&self, name: &str) -> Result<Tun, String> {
@@ -145,12 +151,12 @@ impl Network {
         self.switch.add(self.runtime().handle(), host, tap);
     }
 
-    /// What ways lose and delay follows from this seed from now on.
+    /// Seeds the random frame loss, duplication and delay of all links.
     pub fn set_seed(&self, seed: u64) {
         self.switch.set_seed(seed);
     }
 
-    /// A new host that reaches all others.
+    /// Creates a host that can reach all other hosts.
     pub fn add_host(&self) -> Result<Host, String> {
         let number = self.host_count.get() + 1;
         assert!(
@@ -181,7 +187,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // It may be dropped where nothing may wait.
+        // Dropping a runtime blocks, which would panic in an async context.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -189,24 +195,26 @@ impl Drop for Network {
 }
 
 impl Host {
-    /// What runs a program there that ends with this process.
+    /// Returns a command prefix that runs a binary in this host's namespace, and kills it when this
+    /// process exits.
     pub fn command(&self) -> Vec<String> {
         let words = ["ip", "netns", "exec", &self.name];
         let words = words.into_iter().chain(["setpriv", "--pdeathsig", "KILL"]);
         words.map(String::from).collect()
     }
 
-    /// Nothing that this host sends reaches the other one any more.
+    /// Drops all IP traffic from this host to `other`. The opposite direction is not affected.
     pub fn block_link_to(&self, other: &Self) {
         self.switch.set_blocked(self.number, other.number, true);
     }
 
-    /// The way is there again.
+    /// Restores traffic from this host to `other`.
     pub fn unblock_link_to(&self, other: &Self) {
         self.switch.set_blocked(self.number, other.number, false);
     }
 
-    /// Nothing that this process sends reaches the host any more, nor the other way round; or it does again.
+    /// Blocks or restores traffic in both directions between the host and this process, in which
+    /// the clients run.
     pub fn block_clients(&self, is_blocked: bool) {
         self.switch
             .set_blocked(CLIENT_HOST, self.number, is_blocked);
@@ -214,19 +222,19 @@ impl Host {
             .set_blocked(self.number, CLIENT_HOST, is_blocked);
     }
 
-    /// How the way to another host carries frames from now on.
+    /// Sets the latency, loss and bandwidth of the link from this host to `other`.
     pub fn set_link_quality_to(&self, other: &Self, quality: LinkQuality) {
         self.switch.set_quality(self.number, other.number, quality);
     }
 
-    /// Resets all connections of the host.
+    /// Resets all of the host's TCP connections on the virtual network.
     pub fn reset_connections(&self) -> Result<(), String> {
         let name = &self.name;
         run(&format!("ip netns exec {name} ss -K dst 10.77.0.0/24"))
     }
 }
 
-/// The hardware address of a host's card.
+/// Returns the MAC address of a host's TAP device.
 fn mac_address(host: u8) -> [u8; 6] {
     [2, 0, 0, 0, 0, host]
 }

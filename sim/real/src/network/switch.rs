@@ -1,15 +1,15 @@
-//! The switch between the hosts: this process, which sees every frame and decides what becomes of it.
+//! A user-space Ethernet switch that injects network faults.
 //!
-//! Each host's network card is a TAP device whose other end is here. So a way from one host to another can lose, delay,
-//! repeat and reorder what it carries, or carry nothing at all, as the simulated network does, and the kernel needs neither
-//! a firewall nor a scheduler of packets for it.
+//! Each host's network interface is a TAP device that this process reads and writes. Like the
+//! simulated network, each directed link can drop, delay, duplicate and reorder frames, or be
+//! blocked entirely. No firewall or traffic control (`tc`) support is needed in the kernel.
 //!
 //! ```text
-//!   card of host 1 ──frames──► way 1 → 2: cut? lost? how late? ──► queue by time ──► card of host 2
+//!   TAP of host 1 ─► link 1 → 2: block, drop or delay ─► queue by arrival time ─► TAP of host 2
 //! ```
 //!
-//! Questions for hardware addresses always pass: a host that is cut off goes silent, as behind a router, and is not
-//! reported as gone.
+//! ARP frames always pass. A partitioned host therefore times out, as it would behind a router,
+//! instead of being reported as unreachable.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -22,54 +22,54 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_tun::Tun;
 
-/// What a card sends at once, with its header.
+/// The receive buffer size, which fits one Ethernet frame including its header.
 const FRAME_BYTES_MAX: usize = 1600;
-/// The kind of frames that ask for hardware addresses.
+/// The EtherType of ARP frames.
 const ARP: [u8; 2] = [0x08, 0x06];
 const IPV4: [u8; 2] = [0x08, 0x00];
 
-/// How a way carries frames.
+/// The latency, loss and bandwidth of one directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkQuality {
-    /// How long a frame takes, about; some take up to 16 times as long.
+    /// The typical one-way latency. Individual frames take up to 16 times as long.
     pub delay: Duration,
-    /// Frames that are lost, in a million.
+    /// The probability that a frame is dropped, in parts per million.
     pub loss_ppm: u32,
-    /// Frames that arrive twice, in a million.
+    /// The probability that a frame is duplicated, in parts per million.
     pub repeat_ppm: u32,
-    /// Frames that may arrive before earlier ones, in a million.
+    /// The probability that a frame may overtake earlier frames, in parts per million.
     pub overtake_ppm: u32,
-    /// What it carries in a second; 0 is no limit.
+    /// The bandwidth limit, or 0 for no limit.
     pub bytes_per_second: u64,
-    /// Frames that may be under way; 0 is no limit.
+    /// The maximum number of frames in flight, or 0 for no limit. Further frames are dropped.
     pub queue_max: u32,
 }
 
-/// The ways between hosts, by their numbers.
+/// Forwards frames between hosts, which are identified by their host numbers.
 pub(super) struct Switch {
     links: Mutex<Links>,
-    /// Something is to be delivered earlier than was known.
+    /// Wakes the delivery task when a frame is queued ahead of all other delayed frames.
     wake: Notify,
 }
 
 struct Links {
     taps: BTreeMap<u8, Arc<Tun>>,
     blocked: BTreeSet<(u8, u8)>,
-    /// Of ways that are better or worse than perfect.
+    /// The quality of each `(from, to)` link. A link without an entry forwards frames immediately.
     qualities: BTreeMap<(u8, u8), LinkQuality>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
-    /// Frames so far that had to wait: they are delivered in this order if their times are equal.
+    /// The number of frames delayed so far, which orders frames with equal arrival times.
     sequence: u64,
     rng: Stream,
 }
 
-/// What is on a way.
+/// The transmission state of one link.
 #[derive(Clone, Copy, Debug)]
 struct LinkQueue {
-    /// When it has carried everything so far.
+    /// The time at which the link finishes transmitting its queued frames, given its bandwidth.
     transmitted_at: Instant,
-    /// When the last frame arrives.
+    /// The arrival time of the last in-order frame.
     last_arrival: Instant,
     in_flight: u32,
 }
@@ -83,7 +83,7 @@ struct DelayedFrame {
 }
 
 impl Switch {
-    /// A switch without hosts, which works on this runtime.
+    /// Creates a switch without hosts, and spawns its delivery task on `runtime`.
     pub(super) fn start(runtime: &Handle) -> Arc<Self> {
         let switch = Arc::new(Self {
             links: Mutex::new(Links {
@@ -102,17 +102,19 @@ impl Switch {
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().expect("no panic")
+        self.links
+            .lock()
+            .expect("no task panics while holding the lock")
     }
 
-    /// Takes what a host sends from now on.
+    /// Attaches a host's TAP device and starts forwarding its frames.
     pub(super) fn add(self: &Arc<Self>, runtime: &Handle, host: u8, tap: Tun) {
         let tap = Arc::new(tap);
         self.links().taps.insert(host, Arc::clone(&tap));
         runtime.spawn(forward_frames(Arc::clone(self), host, tap));
     }
 
-    /// What is lost and late follows from this seed from now on.
+    /// Seeds the random frame loss, duplication and delay.
     pub(super) fn set_seed(&self, seed: u64) {
         self.links().rng = Stream::new(seed, Purpose::Network, 0);
     }
@@ -130,12 +132,12 @@ impl Switch {
     }
 }
 
-/// Reads a card until it is gone.
+/// Forwards the frames that a host sends, until reading its TAP device fails.
 async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tun>) {
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while let Ok(length) = tap.recv(&mut buffer).await {
         let frame = &buffer[..length];
-        // Cards that are free at once, outside of the lock.
+        // Collect the immediate recipients under the lock, and send after releasing it.
         let forwarding = switch.links().on_frame(host, frame, Instant::now());
         for tap in forwarding.taps {
             let _ = tap.send(frame).await;
@@ -146,7 +148,7 @@ async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tun>) {
     }
 }
 
-/// Delivers what had to wait.
+/// Delivers each delayed frame at its arrival time.
 async fn deliver_delayed_frames(switch: Arc<Switch>) {
     loop {
         let due = switch.links().take_due(Instant::now());
@@ -162,20 +164,20 @@ async fn deliver_delayed_frames(switch: Arc<Switch>) {
     }
 }
 
-/// What becomes of a frame.
+/// The actions to take after routing one frame.
 #[derive(Default)]
 struct Forwarding {
-    /// Machines that get it at once.
+    /// The TAP devices that receive the frame immediately.
     taps: Vec<Arc<Tun>>,
-    /// Whether it is now the first of those that wait.
+    /// Whether the frame was queued ahead of all other delayed frames.
     is_earliest: bool,
 }
 
-/// What is due.
+/// The delayed frames whose arrival time has passed, each with its destination.
 #[derive(Default)]
 struct DueFrames {
     frames: Vec<(Arc<Tun>, Vec<u8>)>,
-    /// When something else will be.
+    /// The arrival time of the next delayed frame, if any.
     next: Option<Instant>,
 }
 
@@ -218,7 +220,7 @@ impl Links {
         forwarding
     }
 
-    /// When a frame arrives: not at all, once, or twice.
+    /// Returns the arrival times of a frame: none if it is dropped, and two if it is duplicated.
     fn arrivals(
         &mut self,
         link: (u8, u8),
@@ -269,7 +271,7 @@ impl Links {
             if let Some(queue) = self.queues.get_mut(&link) {
                 queue.in_flight -= 1;
             }
-            // What is on its way when it is cut is lost.
+            // Blocking a link also drops the frames that are in flight on it.
             if let Some(tap) = self
                 .taps
                 .get(&link.1)
@@ -298,7 +300,8 @@ mod tests {
         }
     }
 
-    /// When a thousand frames of 100 bytes arrive that are sent at once.
+    /// Sends 1,000 frames of 100 bytes at the same instant, and returns the latency of each
+    /// delivery.
     fn arrivals(quality: LinkQuality) -> Vec<Duration> {
         let now = Instant::now();
         let mut links = links();

@@ -1,4 +1,4 @@
-//! The faults of a plan on real processes: begun and ended when their time has come.
+//! Injects a scenario's faults into real processes, starting and ending each one on schedule.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,26 +18,26 @@ use super::status_poller::{PolledView, StatusPoller};
 use crate::cluster::{Cluster, LinkFault, State};
 use crate::operator::move_leader;
 
-/// A transfer takes no longer.
+/// The timeout for a leadership transfer request.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What goes wrong, and what has.
+/// The fault schedule of a run and the state of its active faults.
 pub(super) struct FaultInjector {
     cluster: Rc<RefCell<Cluster>>,
     journal: Rc<Journal>,
     poller: Rc<StatusPoller>,
     plan: FaultSchedule,
     rng: Stream,
-    /// How long a machine stays off that went off by itself, about.
+    /// The delay before restarting a member that exited because of a full disk.
     restart_delay: Duration,
     scheduled: Vec<(Duration, ScheduledAction)>,
     flaps: Vec<Flap>,
     replacement: Option<Replacement>,
-    /// Members that have been replaced.
+    /// The number of member replacements started so far.
     replacements: usize,
-    /// Machines whose disk was full once: their processes may end by themselves.
+    /// The machines whose disks have been filled. Only their processes may exit on their own.
     was_full: BTreeSet<usize>,
-    /// Faults that have hit a member, by kind.
+    /// The number of injected faults, by kind.
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
@@ -47,7 +47,7 @@ enum ScheduledAction {
     Restart(usize),
 }
 
-/// A cut that comes and goes.
+/// A flapping partition, which alternates between blocked and healed every `period`.
 struct Flap {
     number: usize,
     links: BTreeSet<(usize, usize)>,
@@ -55,7 +55,7 @@ struct Flap {
     started_at: Duration,
 }
 
-/// A member that is being replaced.
+/// A member replacement that is in progress.
 struct Replacement {
     index: usize,
     task: JoinHandle<Result<(), Violation>>,
@@ -85,7 +85,8 @@ impl FaultInjector {
         }
     }
 
-    /// Does what is due now.
+    /// Checks the processes, runs scheduled kills and restarts, and ends or starts the faults that
+    /// are due.
     pub(super) async fn step(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
         self.reap_replacement(false).await?;
@@ -125,7 +126,8 @@ impl FaultInjector {
         due.into_iter().map(|(_, pending)| pending).collect()
     }
 
-    /// A process may end by itself only where its disk was full, or where its member is being replaced.
+    /// Returns a violation if a process exited unexpectedly. An exit is allowed for a member that
+    /// is being replaced, or after a full disk, in which case a restart is scheduled.
     fn check_processes(&mut self, now: Duration) -> Result<(), Violation> {
         let size = self.cluster.borrow().size();
         for index in 0..size {
@@ -221,7 +223,8 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Does it; `false` if the cluster could not bear it.
+    /// Injects one fault. Returns `false` if it was skipped because the cluster could not tolerate
+    /// it.
     fn inject(
         &mut self,
         number: usize,
@@ -278,7 +281,7 @@ impl FaultInjector {
                 filled.map_err(fail)?;
             }
             Kind::LostDisk | Kind::ReplaceMember => {
-                // One of three, two of five.
+                // Replace at most a minority of the members in a run: one of three, or two of five.
                 let is_tolerable = self.replacement.is_none() && 2 * (self.replacements + 1) < size;
                 if !is_tolerable {
                     return Ok(false);
@@ -295,7 +298,7 @@ impl FaultInjector {
                     task: tokio::task::spawn_local(task),
                 });
             }
-            other => unreachable!("{other:?} is refused when the scenario is read"),
+            other => unreachable!("{other:?} is rejected when the scenario is resolved"),
         }
         Ok(true)
     }
@@ -315,7 +318,7 @@ impl FaultInjector {
         cluster.set_link_fault(number, Some((target, fault)));
     }
 
-    /// All machines lose their power, and come back one after the other.
+    /// Powers off all machines, and schedules each to restart after a random delay.
     pub(super) fn power_off_all(&mut self, now: Duration) {
         let size = self.cluster.borrow().size();
         for index in 0..size {
@@ -326,7 +329,8 @@ impl FaultInjector {
         }
     }
 
-    /// Leadership is handed to another member, if there is a leader.
+    /// Asks member `target` to transfer leadership to a random other member, without waiting for
+    /// the result.
     fn transfer(&mut self, target: usize) {
         let cluster = self.cluster.borrow();
         let others: Vec<_> = (0..cluster.size())
@@ -340,7 +344,7 @@ impl FaultInjector {
         let Some(id) = self.poller.id(successor) else {
             return;
         };
-        // A member that does not lead refuses, rightly.
+        // The result is ignored, because `target` rejects the request if it is not the leader.
         let request =
             async move { tokio::time::timeout(TRANSFER_TIMEOUT, move_leader(&[url], id)).await };
         drop(tokio::task::spawn_local(request));
@@ -372,7 +376,7 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Ends everything that is wrong; what has not begun never will.
+    /// Ends all active faults, restarts stopped members, and waits for any replacement to finish.
     pub(super) async fn heal(&mut self) -> Result<(), Violation> {
         self.flaps.clear();
         self.scheduled.clear();
@@ -394,7 +398,8 @@ impl FaultInjector {
         self.reap_replacement(true).await
     }
 
-    /// Starts what has ended by itself after all was healed, where that may be.
+    /// After healing, immediately restarts members that exited because of an earlier full disk. Any
+    /// other exit is a violation.
     pub(super) fn restart_exited(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
         for action in self.take_due_actions(Duration::MAX) {

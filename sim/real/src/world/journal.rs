@@ -1,5 +1,5 @@
-//! What happened to the members, for the page of a run: faults, ends and beginnings of processes, and what members said
-//! of themselves.
+//! An event log for the HTML report: faults, process starts and exits, and changes in member
+//! status.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -7,38 +7,39 @@ use std::sync::Arc;
 use quorate_sim::record::Position;
 use quorate_sim_clients::recorder::HistoryRecorder;
 
-/// Everything so far, in order.
+/// The events of a run, in chronological order.
 pub(super) struct Journal {
     recorder: Arc<HistoryRecorder>,
     entries: RefCell<Vec<JournalEntry>>,
 }
 
-/// Something that happened.
+/// One timestamped event.
 #[derive(Clone, Debug)]
 pub(super) struct JournalEntry {
-    /// Nanoseconds since the load began.
+    /// Nanoseconds since the workload started.
     pub(super) at_ns: u64,
-    /// What the member is called, if it is about one.
+    /// The name of the member that the event concerns, if any.
     pub(super) member: Option<String>,
     pub(super) event: JournalEvent,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum JournalEvent {
-    /// A fault of the plan begins: its number and kind.
+    /// A fault started. Holds the fault's number and kind.
     FaultStarted(usize, &'static str),
     FaultEnded(usize),
-    /// Something that the page knows how to show.
+    /// A process crashed, restarted or paused. The text must be one that the HTML report
+    /// recognizes.
     Lifecycle(&'static str),
-    /// The member says where it is.
+    /// A member reported a changed status.
     Status(MemberStatus),
 }
 
-/// What a member says of itself.
+/// The fields of a member's `Status` response that triggers and reports use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MemberStatus {
     pub(super) id: u64,
-    /// The member that it takes for the leader.
+    /// The ID of the leader according to this member, or 0 if it knows none.
     pub(super) leader: u64,
     pub(super) revision: i64,
     pub(super) position: Position,

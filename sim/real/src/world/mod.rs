@@ -1,7 +1,8 @@
-//! A scenario on real processes: the same file, faults, clients and properties as in simulation.
+//! Runs a scenario against real processes, with the same scenario file, faults, clients and
+//! properties as in simulation.
 //!
 //! ```text
-//!   found ─► load and faults ─► heal ─► members rest and agree ─► their logs ─► judge ─► page and history
+//!   bootstrap ─► workload and faults ─► heal ─► converge ─► read WALs ─► check ─► report
 //! ```
 
 mod faults;

@@ -1,4 +1,4 @@
-//! Another member in the place of one: what an operator does when a machine is gone, or wants a new one.
+//! Replaces a member as an operator would, either after a disk loss or as a planned change.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,10 +11,11 @@ use crate::cluster::Cluster;
 use crate::operator::{add_learner, initial_cluster, list, promote, remove};
 use crate::retry::until;
 
-/// Between two looks at a new member's process.
+/// The interval between checks that the new member's process is still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Removes the member of a machine, and adds, starts and promotes another one there, with an empty disk.
+/// Removes the member on machine `index`, then adds, starts and promotes a learner with an empty
+/// disk on that machine.
 pub(super) async fn replace_member(
     cluster: Rc<RefCell<Cluster>>,
     journal: Rc<Journal>,
@@ -66,7 +67,7 @@ async fn try_replace_member(
     remove(&others, id).await?;
     let (new_name, peer_url) = {
         let mut cluster = cluster.borrow_mut();
-        // Whether it has noticed or not: its machine is given to another one.
+        // Reuse the machine even if the old member has not yet learned of its removal.
         cluster.replace(index);
         (cluster.name(index).to_owned(), cluster.peer_url(index))
     };
@@ -84,7 +85,8 @@ async fn try_replace_member(
     }
 }
 
-/// A new member that asks one that has not heard of it yet refuses to start: it is started again.
+/// Restarts the new member if it has exited. A joining member exits when the peer that it contacts
+/// has not yet applied the membership change.
 fn restart_if_exited(cluster: &RefCell<Cluster>, index: usize) -> Result<(), String> {
     let mut cluster = cluster.borrow_mut();
     match cluster.poll_exit(index) {

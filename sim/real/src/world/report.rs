@@ -1,7 +1,7 @@
-//! A run of real processes as a record: what the page of a simulated run is drawn from.
+//! Converts a real-process run into a `Record`, from which the simulator renders its HTML report.
 //!
-//! Messages and writes of members are not seen from outside. There are the clients' calls, what watchers heard, faults,
-//! what members said of themselves, and the log.
+//! Peer messages and disk writes cannot be observed from outside. The record contains client calls,
+//! watch responses, faults, polled member status and the committed Raft log.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use quorate_sim_clients::history::{Call, CallResponse, Outcome, Request};
 use super::journal::{JournalEntry, JournalEvent, MemberStatus};
 use super::run::RunResult;
 
-/// A draft of an event; its place among the others is known when all are there.
+/// An event that has no sequence number yet. Numbers are assigned after all events are sorted by
+/// time.
 struct PendingEvent {
     at_ns: u64,
     lane: EventLocation,
@@ -30,7 +31,7 @@ enum PendingKind {
 }
 
 impl RunResult {
-    /// Why it failed, if it did.
+    /// Returns the violated property and its message, if the run failed.
     pub fn failure(&self) -> Option<Failure> {
         self.violation.as_ref().map(|violation| Failure {
             checker: violation.property.to_owned(),
@@ -38,7 +39,7 @@ impl RunResult {
         })
     }
 
-    /// The run as its page needs it.
+    /// Builds the record from which the HTML report is rendered.
     pub fn record(&self) -> Record {
         let member_ids = member_ids(&self.journal);
         let mut record = Record::default();
@@ -84,7 +85,7 @@ impl RunResult {
                 });
             }
         }
-        // As in simulation, nothing comes after what shows that something is wrong.
+        // As in simulation, the timeline ends with the call that violated a property.
         let failed_call = self.checker.as_ref().and_then(|checker| checker.blamed);
         if let Some(call) = failed_call.and_then(|index| self.client_history.calls.get(index)) {
             pending_events.retain(|pending| pending.at_ns <= call.returned);
@@ -134,7 +135,8 @@ impl RunResult {
         }
     }
 
-    /// The committed log, if it could be read.
+    /// Adds the committed Raft log and each member's key history to `record`, if the WALs could be
+    /// read.
     fn add_log(&self, record: &mut Record) {
         let Some(checker) = &self.checker else {
             return;
@@ -152,7 +154,7 @@ impl RunResult {
         let model = checker.ledger.model();
         let mut changed = Vec::new();
         for (id, _) in &record.members {
-            // A member has the keys of the revision that it speaks of.
+            // Derive a member's keys from the model, at each revision that the member reported.
             let states = record.histories.members.get(id);
             let states = states.into_iter().flat_map(|states| states.changes());
             let mut next = 1;
@@ -172,14 +174,15 @@ impl RunResult {
     }
 }
 
-/// The ids of the members, by the names that they have here.
+/// Maps each member name in the journal to its member ID.
 fn member_ids(entries: &[JournalEntry]) -> BTreeMap<String, MemberId> {
     let mut member_ids = BTreeMap::new();
     for (number, entry) in (1..).zip(entries) {
         let Some(name) = &entry.member else { continue };
         match entry.event {
             JournalEvent::Status(status) => member_ids.insert(name.clone(), MemberId(status.id)),
-            // One that never said anything has a lane all the same.
+            // A member that never reported its ID gets a placeholder, so it still has a lane in the
+            // timeline.
             _ => Some(*member_ids.entry(name.clone()).or_insert(MemberId(number))),
         };
     }

@@ -1,4 +1,5 @@
-//! One run: a cluster of processes lives through a time of load and faults, is healed, and then judged.
+//! Executes one run: starts a cluster, applies the workload and faults, heals the faults, and
+//! checks the results.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,62 +34,64 @@ use crate::operator;
 use crate::retry::{WAIT_TIMEOUT, until};
 use crate::server::Server;
 
-/// Between two looks at what is due.
+/// The interval between checks for faults that should start or end.
 const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a client waits for an answer.
+/// The timeout of one client request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long members must have been at rest.
+/// How long the members' indexes must stay unchanged to count as converged.
 const QUIET_PERIOD: Duration = Duration::from_millis(400);
-/// The numbers of clients begin here, by what they do; callers have those before.
+/// Each kind of client has its own range of client numbers. Key-value clients start at 1.
 const FIRST_LEASE_CLIENT: u64 = 200;
 const FIRST_LOCK_CLIENT: u64 = 300;
 const FIRST_WATCH_CLIENT: u64 = 400;
 const OBSERVER_CLIENT: u64 = 500;
 
-/// What is to be run.
+/// The inputs of one run.
 #[derive(Clone, Debug)]
 pub struct RunConfig {
-    /// The seed.
+    /// The seed for the clients, faults and network.
     pub seed: u64,
-    /// The scenario, as it is run here.
+    /// The scenario, resolved for this seed.
     pub doable: SupportedScenario,
-    /// The server's program.
+    /// The path of the server binary.
     pub binary: PathBuf,
-    /// Load and faults go on no longer.
+    /// An optional limit on the duration of the workload and fault phase.
     pub safety_max: Option<Duration>,
-    /// Where members keep data and logs; it is there, and empty.
+    /// An existing, empty directory for the members' data and log files.
     pub directory: PathBuf,
 }
 
-/// What a run came to.
+/// The result and statistics of one run.
 pub struct RunResult {
-    /// What does not hold.
+    /// The first violated property, or `None` if the run passed.
     pub violation: Option<Violation>,
-    /// What clients saw, as it is judged from outside.
+    /// The client history in the format of the black-box linearizability checker.
     pub history: History,
-    /// What was compared there.
+    /// The number of operations that the black-box checker verified, or `None` if it failed or gave
+    /// up.
     pub compared: Option<CheckStats>,
-    /// Calls of clients, and those that were answered.
+    /// The number of client calls, and how many of them succeeded.
     pub calls: (usize, usize),
-    /// Responses of watches.
+    /// The number of watch responses received.
     pub watched: usize,
-    /// Facts of the checkers of the simulation.
+    /// The number of checks performed for each property that is shared with the core simulator.
     pub facts: Facts,
-    /// Facts of the other checkers.
+    /// The number of checks performed for each property that only `quorate-sim-clients` checks.
     pub own: CheckCounts,
-    /// Faults that hit a member, by kind.
+    /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     pub(super) journal: Vec<JournalEntry>,
     pub(super) client_history: quorate_sim_clients::history::History,
     pub(super) checker: Option<LogChecker>,
 }
 
-/// Runs a scenario on a network of its own, which this process is in.
+/// Runs a scenario on a new virtual network. The process must already have called
+/// [`crate::network::enter`].
 pub async fn run(config: &RunConfig) -> Result<RunResult, String> {
     LocalSet::new().run_until(run_phases(config)).await
 }
 
-/// Tasks that end with the run.
+/// Background tasks that are aborted on drop.
 struct Tasks(Vec<AbortHandle>);
 
 impl Tasks {
@@ -147,7 +150,7 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
         tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
     let workload = Arc::new(workload.clone());
-    // They end by themselves: an operation that is under way belongs to the history.
+    // These clients are awaited instead of aborted, so that calls in flight reach the history.
     let mut clients = Vec::new();
     for (number, mix) in (1..).zip(workload.callers.iter().copied()) {
         let (recorder, workload) = (Arc::clone(&recorder), Arc::clone(&workload));
@@ -172,7 +175,8 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
         tasks.start(watchers::watch(Arc::clone(&recorder), start, number));
     }
-    // What it hears, and when, tells when something was done at the latest.
+    // The time at which this watcher receives an event is an upper bound on when the entry was
+    // appended. The lease checker needs that bound.
     tasks.start(watchers::watch_everything(
         Arc::clone(&recorder),
         OBSERVER_CLIENT,
@@ -209,7 +213,7 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     let history = black_box::history(&client_history.calls);
     let (compared, history_violation) = match history.check() {
         Ok(compared) => (Some(compared), None),
-        // Too much is unknown to tell; the log's judge has told.
+        // Too many outcomes are unknown for the black-box search. Rely on the log-based checker.
         Err(HistoryError::GaveUp { .. }) => (None, None),
         Err(fault) => (None, Some(to_violation(&history, &fault))),
     };
@@ -238,7 +242,7 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     })
 }
 
-/// Lets things go wrong for a time.
+/// Drives the fault schedule for the duration of `fault_phase`.
 async fn inject_faults(faults: &mut FaultInjector, fault_phase: Duration) -> Result<(), Violation> {
     let started = Instant::now();
     while started.elapsed() < fault_phase {
@@ -248,8 +252,8 @@ async fn inject_faults(faults: &mut FaultInjector, fault_phase: Duration) -> Res
     Ok(())
 }
 
-/// Everything is healed and clients have ended: members must come to rest, and what was seen must follow from
-/// their logs.
+/// Waits for the members to converge, then checks the client history against their Raft logs. Call
+/// this after the faults have healed and the clients have stopped.
 async fn converge_and_check(
     config: &RunConfig,
     recorder: &HistoryRecorder,
@@ -284,7 +288,8 @@ async fn converge_and_check(
         };
         let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
         let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
-        // What was under way when a way was cut may arrive seconds after it is whole again.
+        // A request that a partition delayed can commit seconds after healing. If the log grew
+        // during the check, check again.
         if convergence::max_commit_index(&members).await <= applied
             || Instant::now() >= timeouts.deadline
         {
@@ -293,7 +298,7 @@ async fn converge_and_check(
     }
 }
 
-/// The judge of what the members' logs hold up to an index that all have applied.
+/// Reads each member's WAL, and builds a checker from the committed log up to index `applied`.
 fn read_logs(
     config: &RunConfig,
     recorder: &HistoryRecorder,
@@ -310,7 +315,7 @@ fn read_logs(
         .collect::<Result<BTreeMap<_, _>, _>>()?;
     let entries = committed_log(&logs, applied)?;
     let delivered_at = first_delivery_times(recorder);
-    // An entry that changed nothing is never heard of.
+    // An entry that creates no revision produces no watch event, so its append time is unknown.
     let previous_revision = Cell::new(1);
     let appended_by = |it: &Committed| {
         let has_events = previous_revision.replace(it.revision) < it.revision;
@@ -324,7 +329,7 @@ fn read_logs(
     Ok(LogChecker::new(entries, appended_by, lease.ttl_min))
 }
 
-/// When the first watcher heard of each revision.
+/// Returns the earliest time at which any watcher received each revision, in nanoseconds.
 fn first_delivery_times(recorder: &HistoryRecorder) -> BTreeMap<i64, u64> {
     let mut delivered_at: BTreeMap<i64, u64> = BTreeMap::new();
     for watch_history in &recorder.history().watches {
@@ -338,7 +343,7 @@ fn first_delivery_times(recorder: &HistoryRecorder) -> BTreeMap<i64, u64> {
     delivered_at
 }
 
-/// What is wrong with a history, with the operations that it is about.
+/// Converts a black-box checker failure into a violation that includes the offending operation.
 fn to_violation(history: &History, fault: &HistoryError) -> Violation {
     let operation = match fault {
         HistoryError::Violation { operation, .. }

@@ -1,4 +1,4 @@
-//! What members say of themselves while the run goes on: triggers of faults wait for it, and the page shows it.
+//! Polls each member's status during a run, for fault triggers and the HTML report.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,12 +12,12 @@ use quorate_sim_clients::recorder::member_client;
 use super::journal::{Journal, JournalEvent, MemberStatus};
 use crate::cluster::{Cluster, State};
 
-/// Between two questions.
+/// The interval between status requests to one member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A member that takes longer says nothing.
+/// A member's status is unknown if it does not respond within this time.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The last answer of each member.
+/// Holds the latest status of each member, or `None` where the last poll failed.
 pub(super) struct StatusPoller {
     latest: RefCell<Vec<Option<MemberStatus>>>,
 }
@@ -29,7 +29,7 @@ impl StatusPoller {
         }
     }
 
-    /// Asks a member again and again, until the run ends.
+    /// Polls one member until the task is aborted, and records each status change in the journal.
     pub(super) async fn poll(
         self: Rc<Self>,
         cluster: Rc<RefCell<Cluster>>,
@@ -67,7 +67,7 @@ impl StatusPoller {
         }
     }
 
-    /// The id of a member, as it says itself.
+    /// Returns the ID that a member reported in its latest status.
     pub(super) fn id(&self, index: usize) -> Option<u64> {
         self.latest(index).map(|member_status| member_status.id)
     }
@@ -77,7 +77,7 @@ impl StatusPoller {
     }
 }
 
-/// What is seen of a cluster at a moment.
+/// The cluster state that fault triggers observe: the polled status and the process states.
 pub(super) struct PolledView<'a> {
     pub(super) poller: &'a StatusPoller,
     pub(super) cluster: &'a Cluster,
@@ -109,7 +109,8 @@ impl ClusterView for PolledView<'_> {
             Field::Applied => position.applied as i64,
             Field::Revision => member_status.revision,
             Field::Leads => i64::from(position.leads),
-            // From outside a log is seen as far as it is committed.
+            // `Status` does not report the last and durable indexes, so approximate them by the
+            // commit index.
             Field::Committed | Field::Last | Field::Durable => position.committed as i64,
             _ => return None,
         })

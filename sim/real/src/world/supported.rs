@@ -1,4 +1,4 @@
-//! What of a scenario real processes can go through, and why the rest is left out.
+//! Decides whether a scenario can run against real processes, and gives the reason if it cannot.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use quorate_sim_clients::workload::ClientWorkload;
 
 use crate::network::LinkQuality;
 
-/// etcd refuses an election timeout of fewer heartbeats.
+/// etcd rejects an election timeout that is shorter than this many heartbeat intervals.
 const ELECTION_TICKS_MIN: u32 = 5;
 
-/// A seed of a scenario, as it is run here.
+/// A scenario, resolved for one seed, that real processes support.
 #[derive(Clone, Debug)]
 pub struct SupportedScenario {
-    /// What the seed makes of the scenario.
+    /// The options that the seed selects from the scenario.
     pub options: Options,
-    /// The clients.
+    /// The clients to run.
     pub crowd: ClientWorkload,
-    /// What is not quite as in simulation.
+    /// Notes for the report on how this run differs from a simulated one.
     pub remarks: Vec<&'static str>,
 }
 
-/// What a seed makes of a scenario, or why it cannot be run here.
+/// Resolves `scenario` for `seed`, or returns the reason why real processes cannot run it.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScenario, String> {
     let options = scenario.options(seed);
     if scenario.case(seed).policies != Policies::default() {
@@ -51,7 +51,7 @@ pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScena
 }
 
 impl SupportedScenario {
-    /// How ways between members carry frames while nothing else is wrong with them.
+    /// Returns the quality of the links between members while no fault affects them.
     pub(super) fn quality(&self) -> LinkQuality {
         let network = &self.options.network;
         LinkQuality {
@@ -67,7 +67,7 @@ impl SupportedScenario {
         }
     }
 
-    /// The flags that every member gets.
+    /// Returns the Raft timing and pre-vote flags that are passed to every member.
     pub(super) fn flags(&self) -> Vec<String> {
         let Options { tick, pre_vote, .. } = self.options;
         vec![
@@ -165,7 +165,8 @@ fn check_triggers(fault: &Fault) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a member or the cluster says so itself. Its log is seen as far as it is committed.
+/// Returns whether a trigger's `field` can be observed from outside the server. The last and
+/// durable indexes are approximated by the commit index.
 fn is_observable(subject: Subject, field: Field) -> bool {
     match field {
         Field::Begun

@@ -1,4 +1,5 @@
-//! Raft's invariants, judged from what the members emit, write and say of themselves.
+//! Checks Raft's safety invariants by observing each member's messages, WAL writes and reported
+//! state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +17,7 @@ use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
 use crate::member_map::MemberMap;
 
-/// What a member says of itself.
+/// The Raft state that a member reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// The current term.
@@ -25,7 +26,7 @@ pub struct Position {
     pub committed: u64,
     /// The applied index.
     pub applied: u64,
-    /// Whether it leads.
+    /// Whether the member considers itself the leader.
     pub leads: bool,
 }
 
@@ -44,25 +45,28 @@ impl fmt::Display for Position {
     }
 }
 
-/// Everything that is remembered to judge by.
+/// The checker for Raft's invariants, with everything that it has observed in the run.
 #[derive(Debug)]
 pub struct Raft {
     members: MemberMap<TrackedMember>,
-    /// The entries up to here are the same on all members by agreement: they make the members.
+    /// The index of the last bootstrap entry. The bootstrap entries add the initial members, and
+    /// count as committed without a quorum.
     bootstrap_index: u64,
-    /// The members at each index.
+    /// The cluster membership at each index.
     pub history: MembershipHistory,
-    /// Which member has answered which leader's heartbeats, and when.
+    /// The heartbeat responses that each leader has received.
     pub confirmations: Confirmations,
-    /// Where they were to be reached when.
+    /// The peer URLs at each index.
     pub addresses: Addresses,
-    /// For each committed entry: what its leader had applied before it called the entry committed.
+    /// For each committed entry, the leader's applied index just before it committed the entry.
+    /// This identifies the configuration whose quorum it used.
     applied_before_commit: Vec<u64>,
-    /// For each committed entry: the term in which it was.
+    /// For each committed entry, the term of the leader that committed it.
     commit_terms: Vec<u64>,
     leaders: BTreeMap<u64, MemberId>,
     votes: BTreeMap<(MemberId, u64), MemberId>,
-    /// For each (index, term) that was ever seen: the entry and the term before it.
+    /// Every entry that any member has written, with the term of the preceding entry, keyed by
+    /// (index, term).
     entries: BTreeMap<(u64, u64), (Entry, u64)>,
 }
 
@@ -70,18 +74,20 @@ pub struct Raft {
 struct TrackedMember {
     shadow: Shadow,
     position: Position,
-    /// Whether nothing was heard of it since it began: its checkpoint may be ahead of its commit index.
+    /// Whether the member has not reported its state since it restarted. Its first applied index
+    /// comes from the checkpoint, and may exceed its commit index.
     just_restarted: bool,
-    /// The applied index that it began with.
+    /// The applied index that the member first reported after its last restart.
     applied_at_restart: u64,
-    /// What its node knew its disk to hold after its last turn.
+    /// The member's last durable index when it last reported its state.
     known_durable: u64,
-    /// The most that its disk ever held.
+    /// The highest log index that has ever been durable on the member.
     max_durable_index: u64,
 }
 
 impl Raft {
-    /// A cluster of these voters, whose first `founding` entries are agreed upon beforehand.
+    /// Creates the checker for a cluster of `voters`, whose entries up to `bootstrap_index` are
+    /// committed from the start.
     pub fn new(voters: &[MemberId], bootstrap_index: u64) -> Self {
         let members = voters
             .iter()
@@ -100,22 +106,23 @@ impl Raft {
         }
     }
 
-    /// What is known of a member's log.
+    /// Returns the shadow copy of a member's log.
     pub fn shadow(&self, member: MemberId) -> &Shadow {
         &self.members[&member].shadow
     }
 
-    /// What a member said of itself last.
+    /// Returns the Raft state that a member last reported.
     pub fn position(&self, member: MemberId) -> Position {
         self.members[&member].position
     }
 
-    /// A machine is there that may become a member.
+    /// Starts tracking a new node that may join the cluster.
     pub fn add(&mut self, member: MemberId) {
         self.members.insert(member, TrackedMember::default());
     }
 
-    /// Whether a committed entry is on the disks of a quorum: of the members that its leader went by, or of later ones.
+    /// Returns whether a committed entry is synced on a quorum of the configuration that committed
+    /// it, or of a later configuration.
     pub fn on_quorum(&self, entry: &Entry) -> bool {
         let after = self.applied_before_commit.get(entry.index as usize - 1);
         self.on_quorum_since(entry, after.copied().unwrap_or(0))
@@ -132,7 +139,7 @@ impl Raft {
         tracked.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
     }
 
-    /// How far an entry is from a quorum of the voters at an index.
+    /// Describes how many of the voters at `index` have synced `entry`, which lacks a quorum.
     fn describe_replicas(&self, entry: &Entry, index: u64) -> &'static str {
         let voters = &self.history.at(index).voters;
         match voters
@@ -146,7 +153,8 @@ impl Raft {
         }
     }
 
-    /// Each entry in a member's log is as it was first written, by whichever member.
+    /// Checks that each entry in a member's log is identical to the first copy that any member
+    /// wrote.
     pub(crate) fn check_written(
         &self,
         facts: &mut Facts,
@@ -167,14 +175,18 @@ impl Raft {
         })
     }
 
-    /// A member wants something written.
+    /// Records a WAL write that a member has emitted. Checks that it is in sequence, leaves no gap,
+    /// overwrites no committed entry and satisfies log matching.
     pub fn on_write(
         &mut self,
         facts: &mut Facts,
         member: MemberId,
         write: &Write,
     ) -> Result<(), Violation> {
-        let tracked = self.members.get_mut(&member).expect("a member");
+        let tracked = self
+            .members
+            .get_mut(&member)
+            .expect("the member is tracked");
         let (before, shadow) = (tracked.shadow.write_last.0, &mut tracked.shadow);
         facts.expect("contract.output", write.number.0 == before + 1, || {
             format!(
@@ -209,7 +221,10 @@ impl Raft {
             )
         })?;
         for entry in &write.entries {
-            let before = shadow.memory.term(entry.index - 1).expect("no gap");
+            let before = shadow
+                .memory
+                .term(entry.index - 1)
+                .expect("the log has no gaps");
             let known = self.entries.entry((entry.index, entry.term));
             let known = known.or_insert_with(|| (entry.clone(), before));
             facts.expect(
@@ -235,25 +250,29 @@ impl Raft {
         Ok(())
     }
 
-    /// A member's disk has everything up to a write.
+    /// Records that a member's WAL writes up to and including `number` are durable.
     pub fn on_written(&mut self, member: MemberId, number: WriteNumber) {
-        let tracked = self.members.get_mut(&member).expect("a member");
+        let tracked = self
+            .members
+            .get_mut(&member)
+            .expect("the member is tracked");
         tracked.shadow.written(number);
         tracked.max_durable_index = tracked.max_durable_index.max(tracked.shadow.durable.last());
     }
 
-    /// The newest term that has had a leader.
+    /// Returns the highest term in which a leader was elected, or 0 if there is none.
     pub fn newest_leader_term(&self) -> u64 {
         let newest = self.leaders.last_key_value();
         newest.map_or(0, |(term, _)| *term)
     }
 
-    /// The member that was elected in a term, if any.
+    /// Returns the member that was elected in `term`, if any.
     pub(crate) fn leader_in(&self, term: u64) -> Option<MemberId> {
         self.leaders.get(&term).copied()
     }
 
-    /// A leader that has applied everything up to `applied` has put these entries into its log.
+    /// Checks the membership changes among the entries that a leader has appended in its own
+    /// `term`, at applied index `applied`.
     pub fn check_proposed(
         &self,
         facts: &mut Facts,
@@ -266,7 +285,8 @@ impl Raft {
         own.try_for_each(|entry| intersection::check_proposed(facts, leader, log, applied, entry))
     }
 
-    /// A leader has accepted the promotion of a learner in its present turn.
+    /// Checks that `learner` had caught up when `leader` accepted its promotion. Call this before
+    /// the leader next reports its state.
     pub fn check_promotion(
         &self,
         facts: &mut Facts,
@@ -278,14 +298,15 @@ impl Raft {
             known_durable,
             ..
         } = &self.members[&leader];
-        // What a write on its way takes back does not count for the leader.
+        // Entries that a pending write truncates do not count toward the leader's log.
         let is_kept = |index: &u64| shadow.durable.term(*index) == shadow.memory.term(*index);
         let leader_index = (0..=*known_durable).rev().find(is_kept).unwrap_or(0);
         let learner_index = self.members[&learner].max_durable_index;
         promotion::check_accepted(facts, leader, learner, leader_index, learner_index)
     }
 
-    /// A message leaves: what it promises must be on the disk.
+    /// Checks an outgoing message. A vote or append acknowledgment must already be durable, a
+    /// member votes once per term, and a term has only one leader.
     pub fn on_send(
         &mut self,
         facts: &mut Facts,
@@ -383,7 +404,8 @@ impl Raft {
         })
     }
 
-    /// A member's position after a turn. Extends the ledger by what it calls committed.
+    /// Checks the Raft state that a member reports after processing its inputs, and appends newly
+    /// committed entries to `ledger`.
     pub fn on_position(
         &mut self,
         facts: &mut Facts,
@@ -391,7 +413,10 @@ impl Raft {
         member: MemberId,
         position: Position,
     ) -> Result<(), Violation> {
-        let tracked = self.members.get_mut(&member).expect("a member");
+        let tracked = self
+            .members
+            .get_mut(&member)
+            .expect("the member is tracked");
         if std::mem::take(&mut tracked.just_restarted) {
             tracked.applied_at_restart = position.applied;
         }
@@ -420,8 +445,9 @@ impl Raft {
         Ok(())
     }
 
-    /// A leader holds what was committed in earlier terms. Votes may arrive so late that a later leader has committed
-    /// more by then, which this one cannot know (Raft paper, 5.4.3, speaks of leaders of higher terms).
+    /// Checks that a new leader has every entry committed in earlier terms. Later terms are exempt:
+    /// votes can arrive so late that a newer leader has already committed more entries (the Raft
+    /// paper, section 5.4.3, covers only leaders of higher terms).
     fn check_leader_completeness(
         &self,
         facts: &mut Facts,
@@ -464,7 +490,11 @@ impl Raft {
         }
         for index in before.committed + 1..=position.committed {
             let tracked = &self.members[&member];
-            let entry = tracked.shadow.memory.entry(index).expect("within the log");
+            let entry = tracked
+                .shadow
+                .memory
+                .entry(index)
+                .expect("the commit index is within the log");
             if let Some(known) = ledger.get(index) {
                 facts.expect("raft.committed-immutable", known.entry == *entry, || {
                     let (here, there) = (entry.term, known.entry.term);
@@ -492,7 +522,8 @@ impl Raft {
                     intersection::check_step(facts, index, before, after)?;
                 }
                 self.applied_before_commit.push(before.applied);
-                // A leader that has heard of a higher term since then has led in the term before.
+                // The leader may have seen a higher term since it committed, so prefer its previous
+                // term.
                 let as_leader = if before.leads { before } else { *position };
                 self.commit_terms.push(as_leader.term);
                 ledger.push(entry);
@@ -501,13 +532,17 @@ impl Raft {
         Ok(())
     }
 
-    /// A member's process has ended. What it knew but its disk does not is forgotten.
+    /// Records that a member's process has stopped, so it is no longer a leader.
     pub fn on_stop(&mut self, member: MemberId) {
-        let tracked = self.members.get_mut(&member).expect("a member");
+        let tracked = self
+            .members
+            .get_mut(&member)
+            .expect("the member is tracked");
         tracked.position.leads = false;
     }
 
-    /// A member begins with what its disk holds.
+    /// Checks that a restarting member has recovered everything that it had synced, and resets its
+    /// tracked state to the recovered log.
     pub fn on_restart(
         &mut self,
         facts: &mut Facts,
@@ -515,7 +550,10 @@ impl Raft {
         member: MemberId,
         found: &RecoveredLog<'_>,
     ) -> Result<(), Violation> {
-        let tracked = self.members.get_mut(&member).expect("a member");
+        let tracked = self
+            .members
+            .get_mut(&member)
+            .expect("the member is tracked");
         facts.expect("durable.recovered", found.base <= ledger.last(), || {
             let (base, last) = (found.base, ledger.last());
             format!(
@@ -533,7 +571,7 @@ impl Raft {
         tracked
             .shadow
             .restart(restored, found.entries, found.hard_state);
-        // A write that was never reported as durable may have survived all the same.
+        // A write may survive a crash even if it was never reported as durable.
         tracked.max_durable_index = tracked.max_durable_index.max(tracked.shadow.durable.last());
         tracked.position = Position {
             term: found.hard_state.term,
@@ -541,8 +579,8 @@ impl Raft {
         };
         tracked.just_restarted = true;
         if self.members.len() == 1 {
-            // Alone, a member leads before its vote is on the disk: it may lead in the same term again, and nobody
-            // has seen what it wrote the first time.
+            // A sole member becomes leader before its vote is durable, so after a crash it may lead
+            // the same term again. Forget its lost entries, which no other member has seen.
             self.entries
                 .retain(|_, (entry, _)| found.entry(entry.index) == Some(entry));
         }
@@ -566,7 +604,8 @@ fn describe_regression(before: Position, now: Position, last: u64) -> String {
     }
 }
 
-/// The entries up to one, as they were seen.
+/// Rebuilds the log that ends with the entry at (`index`, `term`), by following each recorded entry
+/// to its predecessor.
 fn log_ending_at(
     entries: &BTreeMap<(u64, u64), (Entry, u64)>,
     mut index: u64,
@@ -575,7 +614,7 @@ fn log_ending_at(
     let mut found = Vec::new();
     while index > 0 {
         let Some((entry, before)) = entries.get(&(index, term)) else {
-            break; // It was founded with these.
+            break; // Bootstrap entries may be unrecorded.
         };
         found.push(entry.clone());
         (index, term) = (index - 1, *before);

@@ -1,4 +1,4 @@
-//! Each invariant against a run that breaks it.
+//! Tests that the Raft checker detects a violation of each invariant.
 
 use bytes::Bytes;
 
@@ -48,7 +48,7 @@ impl Run {
         self.raft.on_write(&mut self.facts, member, &write)
     }
 
-    /// The same, and durable at once.
+    /// Emits a write and immediately marks it as durable.
     fn write(&mut self, member: MemberId, entries: &[(u64, u64)], state: (u64, u64)) {
         self.emit(member, entries, state).unwrap();
         let number = self.raft.shadow(member).write_last;
@@ -93,7 +93,7 @@ impl Run {
 }
 
 fn property(result: Result<(), Violation>) -> &'static str {
-    result.expect_err("a violation").property
+    result.unwrap_err().property
 }
 
 #[test]
@@ -200,8 +200,7 @@ fn leader_may_lack_entries_committed_in_later_terms() {
     }
     run.position(A, 3, 0, true).unwrap();
     run.position(A, 3, 2, true).unwrap();
-    run.position(C, 2, 0, true)
-        .expect("its votes were on their way for long");
+    run.position(C, 2, 0, true).unwrap();
     assert_eq!(
         property(run.position(C, 4, 0, true)),
         "raft.leader-completeness"
@@ -304,5 +303,5 @@ fn recovered_unsynced_entries_count_toward_promotion() {
     run.raft
         .on_restart(&mut run.facts, &run.ledger, B, &found)
         .unwrap();
-    promote(&mut run).expect("its disk has all");
+    promote(&mut run).unwrap();
 }

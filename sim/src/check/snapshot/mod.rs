@@ -1,5 +1,5 @@
-//! Snapshots: an image holds what the log up to its index makes, everything of it and nothing else, whichever member
-//! has written it.
+//! Checks that a checkpoint or snapshot holds exactly the state that the committed log produces at
+//! its index, regardless of which member wrote it.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,27 +19,29 @@ use super::{Facts, Violation, auth, configuration, show};
 pub use crate::compat::check_snapshot::*;
 use crate::model::Change;
 
-/// What is remembered of images, and to judge them by.
+/// Checks the contents of checkpoints and snapshots against the committed log and against each
+/// other.
 #[derive(Debug, Default)]
 pub struct CheckpointChecker {
-    /// What the first image at each index held, beside the keys.
+    /// The metadata of the first checkpoint observed at each index.
     first_by_index: BTreeMap<u64, Contents>,
-    /// What the log says of versions and names, with the index of each entry.
+    /// The committed updates to the cluster version and member attributes, each with its log index.
     updates: Vec<(u64, MetadataUpdate)>,
-    /// How far the log was read for it.
-    catch_up: u64,
+    /// The last committed index that was scanned for `updates`.
+    processed_index: u64,
 }
 
-/// What an entry says that no model knows.
+/// A committed change to cluster metadata, which the reference model does not track.
 #[derive(Clone, Debug)]
 enum MetadataUpdate {
     Version(String),
-    /// Name and client URLs of a member.
+    /// A member's name and client URLs.
     Attributes(MemberId, (String, Vec<String>)),
 }
 
 impl CheckpointChecker {
-    /// A member has written this image at an index, or was sent it.
+    /// Checks a checkpoint that a member has written or received at `index`: both the store
+    /// restored from it and its raw contents.
     pub fn check(
         &mut self,
         facts: &mut Facts,
@@ -68,7 +70,7 @@ impl CheckpointChecker {
         self.check_written(facts, (ledger, history), member, index, (contents, rows))
     }
 
-    /// What the image holds, whatever a start would make of it.
+    /// Checks the raw contents of a checkpoint, without restoring a store from it.
     pub(crate) fn check_written(
         &mut self,
         facts: &mut Facts,
@@ -124,7 +126,8 @@ impl CheckpointChecker {
         self.check_same_on_all_members(facts, member, index, contents)
     }
 
-    /// What no model knows (versions, alarms, users, what members say of themselves) is the same on all members.
+    /// Checks that all checkpoints at one index have the same metadata (versions, alarms, users and
+    /// member attributes). This covers the fields that the model does not track.
     fn check_same_on_all_members(
         &mut self,
         facts: &mut Facts,
@@ -150,15 +153,15 @@ impl CheckpointChecker {
         })
     }
 
-    /// Reads what the log has committed since the last time.
+    /// Collects the metadata updates that were committed since the last call.
     fn catch_up(&mut self, ledger: &Ledger) {
-        while let Some(committed) = ledger.get(self.catch_up + 1) {
-            self.catch_up += 1;
+        while let Some(committed) = ledger.get(self.processed_index + 1) {
+            self.processed_index += 1;
             if committed.applied.is_none() {
                 continue;
             }
             let request = decode::<pb::InternalRaftRequest>(committed.entry.payload());
-            let request = request.expect("entries are requests");
+            let request = request.expect("an applied entry holds a request");
             let version = request.cluster_version_set;
             let version = version.map(|set| MetadataUpdate::Version(set.ver));
             let attributes = request.cluster_member_attr_set.map(|set| {
@@ -167,12 +170,12 @@ impl CheckpointChecker {
             });
             let updates = version.into_iter().chain(attributes);
             self.updates
-                .extend(updates.map(|updates| (self.catch_up, updates)));
+                .extend(updates.map(|update| (self.processed_index, update)));
         }
     }
 
-    /// The cluster's version, and what members have said of themselves, are what the log said last. No image is made while
-    /// a compaction is under way.
+    /// Checks that a checkpoint has the latest committed cluster version and member attributes, and
+    /// that it was not taken during a compaction.
     fn check_metadata(
         &self,
         facts: &mut Facts,
@@ -207,7 +210,8 @@ impl CheckpointChecker {
                 )
             },
         )?;
-        // Founders know each other's names from the beginning.
+        // Skip members that have published no attributes: initial members know each other's names
+        // from their configuration.
         let mut mismatches = contents.members.iter().filter(|it| {
             let value = names.get(&it.id);
             value.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
@@ -229,13 +233,14 @@ impl CheckpointChecker {
     }
 }
 
-/// All of an image.
+/// Parses a checkpoint into its metadata and all of its MVCC rows.
 pub(crate) fn load(checkpoint_bytes: Bytes) -> Result<(Contents, Vec<Row>), DatabaseError> {
     let Loaded { contents, rows } = checkpoint::load(checkpoint_bytes)?;
     Ok((contents, rows.collect::<Result<_, _>>()?))
 }
 
-/// Each row that compactions leave is there as the log wrote it, and no other: also those that no read shows any more.
+/// Checks that a checkpoint has exactly the MVCC rows that compaction must keep, including rows
+/// that no read can return.
 fn check_rows(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -262,7 +267,12 @@ fn check_rows(
                     row_difference(row, change)
                 ),
                 (Some((row, None)), _) => format!("it should not contain {}", show_row(row)),
-                (None, missing) => format!("it lacks {}", missing.expect("the check failed").2),
+                (None, missing) => format!(
+                    "it lacks {}",
+                    missing
+                        .expect("the check failed without a wrong row, so a row is missing")
+                        .2
+                ),
             };
             format!(
                 "{} has the wrong key history in its checkpoint at index {index} ({}): {problem}",
@@ -296,7 +306,7 @@ fn check_members(
     )
 }
 
-/// The leases after an entry, with their TTLs.
+/// Returns the ID and TTL of each lease that exists after the entry at `index`.
 fn leases_at(ledger: &Ledger, index: u64) -> BTreeMap<i64, i64> {
     let mut leases = BTreeMap::new();
     for committed in (1..=index).map_while(|index| ledger.get(index)) {
@@ -305,7 +315,11 @@ fn leases_at(ledger: &Ledger, index: u64) -> BTreeMap<i64, i64> {
                 leases.insert(granted.id, granted.ttl);
             }
             Some((_, Ok(Response::LeaseRevoke(_)))) => {
-                leases.remove(&committed.revoked().expect("the entry of its result"));
+                leases.remove(
+                    &committed
+                        .revoked()
+                        .expect("a revoke response comes from a revoke request"),
+                );
             }
             _ => {}
         }

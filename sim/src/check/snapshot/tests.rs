@@ -1,3 +1,5 @@
+//! Tests that the checkpoint checker detects wrong, damaged and inconsistent checkpoints.
+
 use prost::Message as _;
 use quorate_core::checkpoint::{DATABASE, Job, MemberRecord, STORAGE_VERSION};
 use quorate_core::disk::{Disk as _, DiskFile as _};
@@ -14,7 +16,7 @@ use crate::random::{Purpose, Stream};
 
 const A: MemberId = MemberId(1);
 
-/// A log with a lease and a key on it, and the store that it makes.
+/// Returns a ledger that grants a lease and attaches a key to it, and the matching store.
 fn ledger_and_store() -> (Ledger, Store) {
     let mut ledger = Ledger::new(Model::new(1));
     let grant = pb::InternalRaftRequest {
@@ -179,7 +181,8 @@ fn detects_wrong_cluster_version_or_member_attributes() {
     assert_eq!(check(|it| it.members[0].name.clear()), detected);
 }
 
-/// The key `k` is put twice and deleted, and `l` put, in the entries 1 to 4; then the store is compacted to a revision.
+/// Returns a ledger and its checkpoint rows after putting `k` twice, deleting `k`, putting `l`, and
+/// compacting to `revision`.
 fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
     let mut ledger = Ledger::new(Model::new(1));
     let put = |key: &'static str| pb::InternalRaftRequest {
@@ -225,7 +228,7 @@ fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
 
 #[test]
 fn detects_extra_and_missing_rows() {
-    // Revisions are 2 to 5, the deletion is 4.
+    // The writes have revisions 2 to 5, and the deletion is revision 4.
     for (compacted, remaining) in [(2, 4), (3, 3), (4, 2), (5, 1)] {
         let (ledger, rows) = compacted_to(compacted);
         assert_eq!(rows.len(), remaining, "compacted to {compacted}");

@@ -1,4 +1,4 @@
-//! Users as they log in, and what the log is asked about users and roles.
+//! Authentication, password handling and read-only auth requests in the reference model.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,8 @@ use quorate_proto::etcdserverpb as pb;
 use super::{Applied, Auth, Permitted, ROOT, User, insert_new};
 
 impl Auth {
-    /// What changes nothing.
+    /// Returns the response to an auth request that changes no state, or `None` for any other
+    /// request.
     pub(super) fn apply_query(
         &self,
         index: u64,
@@ -22,7 +23,8 @@ impl Auth {
         let header = Some(response_header);
         if let Some(auth_request) = &request.authenticate {
             let token = self.authenticate(auth_request).map(|()| {
-                // The entry before tells from when on a member knows it.
+                // The token ends with the previous log index, which determines when a member can
+                // recognize the token.
                 format!("{}.{}", auth_request.simple_token, index - 1)
             });
             let to_response = |token| pb::AuthenticateResponse { header, token };
@@ -69,7 +71,8 @@ impl Auth {
         }))
     }
 
-    /// The password was looked at before.
+    /// Checks that the user may log in with a password. The password itself was verified before the
+    /// request was proposed.
     fn authenticate(&self, request: &pb::InternalAuthenticateRequest) -> Permitted {
         if !self.enabled {
             return Err(RequestError::AuthNotEnabled);
@@ -95,7 +98,7 @@ impl Auth {
         insert_new(&mut self.users, &add.name, user, errors)
     }
 
-    /// A user without a password does not get one.
+    /// Changes a user's password. A user created with `no_password` stays without one.
     pub(super) fn change_password(
         &mut self,
         change: &pb::AuthUserChangePasswordRequest,
@@ -109,13 +112,13 @@ impl Auth {
     }
 }
 
-/// What a password is that no letters of base64 tell, in etcd's words.
+/// Returns the error that etcd reports for a password hash that is not valid base64.
 pub fn unreadable_password() -> RequestError {
     let text = "auth: authentication failed, password was given for no password user";
     RequestError::Other(text.into())
 }
 
-/// The bytes that a text in base64 stands for, which may have line breaks.
+/// Decodes a base64 password hash, ignoring line breaks.
 fn decode_password(text: &str) -> Result<Bytes, RequestError> {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let symbols = text.bytes().filter(|symbol| !b"\r\n=".contains(symbol));

@@ -1,6 +1,7 @@
-//! Users, roles and the switch of the plain model, as etcd documents them: what a request may do, asked in the order in
-//! which etcd asks, since that decides the error. Nothing is merged or remembered; each question looks through all
-//! permissions of all roles of the user.
+//! Reference model of etcd's role-based access control: users, roles and the auth-enabled flag.
+//!
+//! The checks run in the same order as in etcd, because the order determines the error. Nothing is
+//! merged or cached: each check scans all permissions of all of the user's roles.
 
 mod login;
 
@@ -19,40 +20,40 @@ use super::{Applied, header};
 
 pub use login::unreadable_password;
 
-/// The user that may do everything, and the role that lets it.
+/// The name of both the superuser and the role that grants all permissions.
 const ROOT: &str = "root";
 
-/// The rules after some entry.
+/// The auth state at one log index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Auth {
-    /// Whether anybody looks.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Grows with each change but the switching on.
+    /// The auth revision. Every auth change increments it, except enabling auth.
     pub revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Vec<Permission>>,
 }
 
-/// A user, and how it logs in.
+/// A user's roles and credentials.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct User {
     roles: BTreeSet<String>,
-    /// As it was hashed.
+    /// The password hash.
     password: Bytes,
-    /// Whether it has none, and logs in with a certificate.
+    /// Whether the user has no password and authenticates with a client certificate.
     no_password: bool,
 }
 
-/// The user that asks, and the auth revision at which its credentials were looked at.
+/// The user that sent a request, and the auth revision at which its credentials were verified.
 #[derive(Clone, Copy, Debug)]
 pub struct AuthCaller<'a> {
-    /// The user; empty for none.
+    /// The user name, or an empty string for an anonymous client.
     pub user: &'a str,
-    /// The revision; 0 for no user.
+    /// The auth revision of the credentials, or 0 for an anonymous client.
     pub revision: u64,
 }
 
-/// Leases with their keys.
+/// The keys attached to each lease.
 type Leases = BTreeMap<i64, BTreeSet<Bytes>>;
 type Permitted = Result<(), RequestError>;
 
@@ -68,7 +69,8 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Whether a user may read or write the keys of a range, or a key if there is no end.
+    /// Checks that a user may read a range, or write it if `writes` is set. An empty `end` selects
+    /// the single key.
     pub fn permits(
         &self,
         caller: AuthCaller<'_>,
@@ -93,7 +95,8 @@ impl Auth {
         Err(RequestError::PermissionDenied)
     }
 
-    /// Goes from the first key on from permission to permission, as far as they reach.
+    /// Returns whether the permissions of `roles` together cover the range. Starting at `key`, each
+    /// step advances to the furthest end of any permission that contains the cursor.
     fn covers(&self, roles: &BTreeSet<String>, key: &[u8], end: &[u8], writes: bool) -> bool {
         let allows = |permission: &&Permission| {
             let kind = permission.perm_type();
@@ -111,7 +114,7 @@ impl Auth {
             let covering = granted.iter().filter(|(begin, end)| {
                 !begin.is_empty() && *begin <= &cursor[..] && is_before_end(end, &cursor)
             });
-            // Without an end is further than any.
+            // An unbounded permission reaches furthest.
             let Some((_, furthest)) = covering.max_by_key(|(_, end)| (end.is_none(), end.clone()))
             else {
                 return false;
@@ -119,7 +122,8 @@ impl Auth {
             let Some(furthest) = furthest else {
                 return true;
             };
-            // No end is a single key; one before the first key holds nothing, and the first key decides.
+            // An empty `end` selects one key. If `end` is before `key`, the range is empty and only
+            // `key` needs permission.
             if end != b"\0" && (end.is_empty() || end <= &furthest[..]) {
                 return true;
             }
@@ -127,7 +131,7 @@ impl Auth {
         }
     }
 
-    /// Whether a user may change users and roles.
+    /// Checks that a user may manage users and roles.
     fn permits_admin(&self, caller: AuthCaller<'_>) -> Permitted {
         if !self.enabled {
             return Ok(());
@@ -143,7 +147,7 @@ impl Auth {
         }
     }
 
-    /// Whether an entry may be carried out.
+    /// Checks that the user in the request's header may execute the request.
     pub(super) fn check(&self, request: &pb::InternalRaftRequest, leases: &Leases) -> Permitted {
         if !self.enabled {
             return Ok(());
@@ -194,7 +198,8 @@ impl Auth {
         }
     }
 
-    /// To end a lease is to delete its keys.
+    /// Checks that a user may access every key attached to `lease`, because revoking a lease
+    /// deletes its keys.
     pub(super) fn check_lease(
         &self,
         caller: AuthCaller<'_>,
@@ -242,7 +247,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Whether a request is one about users, roles or the switch.
+    /// Returns whether a request belongs to etcd's Auth service.
     pub fn is_auth_request(request: &pb::InternalRaftRequest) -> bool {
         requires_admin(request)
             || request.auth_user_get.is_some()
@@ -251,7 +256,7 @@ impl Auth {
             || request.authenticate.is_some()
     }
 
-    /// Carries out what concerns users, roles and the switch; `None` for everything else.
+    /// Applies an Auth service request. Returns `None` for any other request.
     pub(super) fn apply(
         &mut self,
         index: u64,
@@ -286,7 +291,8 @@ impl Auth {
         Ok(())
     }
 
-    /// Whether anything has changed.
+    /// Applies a request that disables auth or modifies users or roles, and returns whether the
+    /// state changed. Returns `None` for any other request.
     fn apply_change(
         &mut self,
         request: &pb::InternalRaftRequest,
@@ -346,7 +352,7 @@ impl Auth {
         Ok(true)
     }
 
-    /// The role root is there without having been made.
+    /// Grants a role to a user. The `root` role can be granted without being created first.
     fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, RequestError> {
         let user = self.users.get_mut(user);
         let roles = &mut user.ok_or(RequestError::UserNotFound)?.roles;
@@ -366,7 +372,9 @@ impl Auth {
         had.then_some(true).ok_or(RequestError::RoleNotGranted)
     }
 
-    /// Of several permissions that begin at a key, only the first is ever changed; another one is added after them.
+    /// Grants a permission to a role. Only the first existing permission with the same start key
+    /// can be updated, and only if its range end also matches. Otherwise, the new permission is
+    /// added after those with that key.
     fn grant_permission(
         &mut self,
         grant: &pb::AuthRoleGrantPermissionRequest,
@@ -405,7 +413,7 @@ impl Auth {
             .ok_or(RequestError::PermissionNotGranted)
     }
 
-    /// Whether an image holds these rules.
+    /// Returns whether the auth data from a checkpoint equals this state.
     pub fn matches_stored(&self, contents: &AuthContents) -> bool {
         let users = contents.users.iter().map(|user| {
             let name = String::from_utf8_lossy(&user.name).into_owned();
@@ -430,7 +438,7 @@ impl Auth {
     }
 }
 
-/// Where a permission ends; `None` is nowhere.
+/// Returns the exclusive end of a permission's key range, or `None` if the range is unbounded.
 fn permission_end(permission: &Permission) -> Option<Vec<u8>> {
     match &permission.range_end[..] {
         [] => Some([&permission.key[..], b"\0"].concat()),
@@ -459,7 +467,7 @@ fn insert_new<T>(
     Ok(true)
 }
 
-/// Whether only users with the role root may do this.
+/// Returns whether a request always requires the `root` role.
 fn requires_admin(request: &pb::InternalRaftRequest) -> bool {
     request.auth_enable.is_some()
         || request.auth_disable.is_some()
@@ -518,7 +526,10 @@ mod tests {
         };
         assert!(reads("a", "") && reads("a", "f") && reads("e", ""));
         assert!(!reads("a", "g") && !reads("f", "") && !reads("a", "\0"));
-        assert!(reads("e", "b"), "its first key decides");
+        assert!(
+            reads("e", "b"),
+            "only the start key of an inverted range is checked"
+        );
         let writes = |key: &str, end: &str| auth.permits(ann, key.as_bytes(), end.as_bytes(), true);
         assert_eq!(writes("c", ""), Ok(()));
         assert_eq!(writes("z", "\0"), Ok(()));

@@ -1,4 +1,5 @@
-//! Faults of the network: which links they concern.
+//! Network fault injection: maps partitions, degraded links and connection resets to individual
+//! links.
 
 use quorate_core::boundary::Input;
 use quorate_core::types::MemberId;
@@ -8,7 +9,8 @@ use crate::network::LinkFault;
 use crate::plan::{Direction, Shape};
 
 impl World {
-    /// Cuts links, all in the name of one fault. `false` if there was nothing to cut.
+    /// Cuts the links of a partition on behalf of fault `number`. Returns `false` if no link was
+    /// cut.
     pub(super) fn partition(
         &mut self,
         number: usize,
@@ -49,7 +51,8 @@ impl World {
         has_cut
     }
 
-    /// On which sides each member is, as bits; members that share a side reach each other. The target is on side 0.
+    /// Returns a bitmask of partition sides for each member. Members that share a bit can reach
+    /// each other. The target has bit 0, except in `Shape::Shatter`, where the first member has it.
     fn assign_sides(&mut self, number: usize, member: MemberId, shape: Shape) -> Vec<u64> {
         let members = self.members();
         let stream = &mut self.faults[number].stream;
@@ -98,7 +101,8 @@ impl World {
         }
     }
 
-    /// Makes all links of a member ill, both ways. `false` if it has none.
+    /// Applies `link_fault` to all of the member's links, in both directions. Returns `false` if
+    /// the member has no peers.
     pub(in super::super) fn degrade_links(
         &mut self,
         number: usize,
@@ -116,7 +120,8 @@ impl World {
         has_links
     }
 
-    /// Breaks the connections of a member with one other, or with all. `false` if nothing was under way.
+    /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
+    /// message was in flight.
     pub(super) fn reset_connections(&mut self, number: usize, member: MemberId) -> bool {
         let members = self.members();
         let mut others: Vec<_> = members.into_iter().filter(|it| *it != member).collect();
@@ -136,7 +141,8 @@ impl World {
         lost > 0
     }
 
-    /// The links that a fault has made ill are well again.
+    /// Removes the link faults caused by fault `number` and schedules the messages that they had
+    /// buffered.
     pub(super) fn heal_links(&mut self, number: usize) {
         for delivery in self.network.end_fault(self.now_ns, number) {
             self.schedule(delivery.at_ns, Event::Deliver(delivery));

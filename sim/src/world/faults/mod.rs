@@ -1,7 +1,7 @@
-//! What goes wrong: the plan's faults, begun and ended when their time has come.
+//! Fault injection: starts and ends the faults in the run's plan.
 //!
-//! Each fault is counted under its name only when it has really done something to a member; what it then changes in
-//! the cluster's life (messages lost in a cut, syncs that failed) is counted where it happens.
+//! A fault is counted under its name only if it took effect. Its consequences, such as dropped
+//! messages and failed syncs, are counted where they occur.
 
 mod links;
 mod triggers;
@@ -15,19 +15,20 @@ use crate::plan::{Kind, RotTarget, Target, Trigger};
 use crate::random::{Purpose, Stream};
 use crate::trace::line;
 
-/// How long until data are altered if there were none.
+/// The delay before data corruption is retried on a member that had no data to corrupt.
 const CORRUPTION_RETRY_NS: u64 = 250_000_000;
 
-/// How a fault of the plan stands.
+/// The runtime state of one planned fault.
 pub(super) struct FaultState {
-    /// For what can only be drawn when it happens.
+    /// Randomness for choices that are made when the fault is injected.
     stream: Stream,
-    /// The members that it hit.
+    /// The member that the fault was injected into.
     pub(super) target: Option<MemberId>,
-    /// The process that it hit, for what ends with that.
+    /// The target's incarnation after injection, so that ending the fault does not affect a later
+    /// process.
     incarnation: u64,
     stage: FaultStage,
-    /// How often it has taken a step.
+    /// The number of steps taken by a multi-step fault.
     steps: u64,
 }
 
@@ -51,7 +52,8 @@ impl FaultState {
 }
 
 impl World {
-    /// Whether faults strike: of those that change no member at least one has begun, and nothing heals yet.
+    /// Returns whether the run is in its fault injection phase and at least one fault other than a
+    /// membership change has started.
     pub(super) fn has_injected_failure(&self) -> bool {
         let mut faults = self.faults.iter().zip(&self.options.plan);
         self.is_injecting_faults()
@@ -60,12 +62,12 @@ impl World {
             })
     }
 
-    /// For what can only be drawn when a fault happens.
+    /// Returns the random stream of fault `number`, for choices that are made when it is injected.
     pub(super) fn fault_stream(&mut self, number: usize) -> &mut Stream {
         &mut self.faults[number].stream
     }
 
-    /// Queues the beginnings of all faults.
+    /// Schedules the start of every fault in the plan.
     pub(super) fn schedule_plan(&mut self) {
         for number in 0..self.options.plan.len() {
             let from = &self.options.plan[number].from;
@@ -109,7 +111,8 @@ impl World {
         }
     }
 
-    /// A fault's time has come.
+    /// Chooses a target for fault `number` and injects the fault, unless it has already started or
+    /// the fault injection phase is over.
     pub(super) fn begin_fault(&mut self, number: usize) -> Result<(), Violation> {
         if !self.is_injecting_faults() || self.faults[number].stage != FaultStage::Pending {
             return Ok(());
@@ -121,7 +124,7 @@ impl World {
         };
         let kind = self.options.plan[number].kind.clone();
         if self.machines[&member].process.is_none() && kind.spec().needs_process {
-            return Ok(()); // There is no member to hit.
+            return Ok(()); // The target is down, so skip the fault.
         }
         let state = &mut self.faults[number];
         state.target = Some(member);
@@ -139,7 +142,7 @@ impl World {
         if self.inject(number, member, &kind)? {
             self.count(kind.name());
         } else if matches!(kind, Kind::Alter(_)) {
-            // There was no image yet, or nothing in it.
+            // The member has no checkpoint with live keys yet, so retry later.
             self.faults[number].stage = FaultStage::Pending;
             self.schedule(
                 self.now_ns + CORRUPTION_RETRY_NS,
@@ -149,7 +152,7 @@ impl World {
         Ok(())
     }
 
-    /// Does it. `false` if nothing came of it.
+    /// Injects a fault into `member`. Returns `false` if the fault had no effect.
     fn inject(&mut self, number: usize, member: MemberId, kind: &Kind) -> Result<bool, Violation> {
         match kind {
             Kind::Crash => {
@@ -166,7 +169,10 @@ impl World {
             Kind::Suspend => {
                 self.pause(member);
                 let now_ns = self.now_ns;
-                let machine = self.machines.get_mut(&member).expect("a member");
+                let machine = self
+                    .machines
+                    .get_mut(&member)
+                    .expect("the member has a machine");
                 machine.clock.freeze(now_ns);
             }
             Kind::Transfer => self.transfer_leadership(member),
@@ -177,14 +183,21 @@ impl World {
             Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
             Kind::ClockRate(rate) => {
                 let now_ns = self.now_ns;
-                let machine = self.machines.get_mut(&member).expect("a member");
+                let machine = self
+                    .machines
+                    .get_mut(&member)
+                    .expect("the member has a machine");
                 machine.clock.set_rate(now_ns, *rate);
-                // A process that stands still takes no turn meanwhile, and its leases get older all the same.
+                // Inform the lease checker now: a paused process takes no node steps, but its
+                // leases still age at the new rate.
                 self.leases.on_rate(*rate);
                 self.reschedule_timers(member);
             }
             Kind::WallJump(by_ms) => {
-                let machine = self.machines.get_mut(&member).expect("a member");
+                let machine = self
+                    .machines
+                    .get_mut(&member)
+                    .expect("the member has a machine");
                 machine.clock.jump_wall(*by_ms);
             }
             Kind::Partition(shape, direction) => {
@@ -206,9 +219,12 @@ impl World {
         Ok(true)
     }
 
-    /// The faults of a disk.
+    /// Injects a disk fault. Returns `false` if the fault had no effect.
     fn inject_disk_fault(&mut self, number: usize, member: MemberId, kind: &Kind) -> bool {
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         let disk = &machine.disk;
         match kind {
             Kind::Fuse(operations) => disk.set_crash_point(*operations),
@@ -233,12 +249,13 @@ impl World {
                 });
                 self.corrupt_file_backed_value(number, member, &sector);
             }
-            other => unreachable!("{other:?} is not a fault of a disk"),
+            other => unreachable!("{other:?} is not a disk fault"),
         }
         true
     }
 
-    /// A fault's next step: the next restart, or the links cut or healed.
+    /// Advances a multi-step fault: restarts the next member of a rolling restart, or toggles a
+    /// flapping partition.
     pub(super) fn step_fault(&mut self, number: usize) -> Result<(), Violation> {
         let state = &mut self.faults[number];
         if state.stage != FaultStage::Active {
@@ -248,7 +265,9 @@ impl World {
         state.steps += 1;
         match self.options.plan[number].kind {
             Kind::Flap(shape, direction, period_ns) => {
-                let member = self.faults[number].target.expect("a fault that goes on");
+                let member = self.faults[number]
+                    .target
+                    .expect("an active fault has a target");
                 if step.is_multiple_of(2) {
                     self.partition(number, member, shape, direction);
                 } else {
@@ -276,7 +295,7 @@ impl World {
                     self.schedule(self.now_ns + period_ns, Event::FaultSteps(number));
                 }
             }
-            _ => unreachable!("only these take steps"),
+            _ => unreachable!("only flapping partitions and rolling restarts have steps"),
         }
         Ok(())
     }
@@ -289,19 +308,24 @@ impl World {
         Ok(())
     }
 
-    /// A fault's end has come.
+    /// Ends fault `number` and undoes its effect, if the fault is active.
     pub(super) fn end_fault(&mut self, number: usize) {
         if self.faults[number].stage != FaultStage::Active {
             return;
         }
         self.conditional_faults.retain(|waiting| *waiting != number);
         self.faults[number].stage = FaultStage::Ended;
-        let member = self.faults[number].target.expect("a fault that goes on");
+        let member = self.faults[number]
+            .target
+            .expect("an active fault has a target");
         let kind = self.options.plan[number].kind.clone();
         self.trace_member_event("is rid of", member, number as u64);
         let now_ns = self.now_ns;
         let is_same_process = self.machines[&member].incarnation == self.faults[number].incarnation;
-        let machine = self.machines.get_mut(&member).expect("a member");
+        let machine = self
+            .machines
+            .get_mut(&member)
+            .expect("the member has a machine");
         match kind {
             Kind::Crash | Kind::PowerLoss => {
                 let incarnation = self.faults[number].incarnation;
@@ -335,7 +359,7 @@ impl World {
         }
     }
 
-    /// Ends everything that goes on; what has not begun never will.
+    /// Ends all active faults and cancels those that have not started.
     pub(super) fn end_all_faults(&mut self) {
         for number in 0..self.faults.len() {
             self.end_fault(number);
@@ -344,7 +368,7 @@ impl World {
         self.conditional_faults.clear();
     }
 
-    /// A clock runs differently now: what was planned by it is planned anew.
+    /// Schedules a node step after a clock rate change, so that timer deadlines are recomputed.
     fn reschedule_timers(&mut self, member: MemberId) {
         if self.machines[&member].process.is_some() {
             self.schedule_step(member, self.now_ns + 1_000);

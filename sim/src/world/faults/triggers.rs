@@ -1,4 +1,4 @@
-//! Faults that wait for something: their predicates, looked at after every turn.
+//! Conditional fault triggers: evaluates their predicates after every node step.
 
 use quorate_core::types::MemberId;
 
@@ -7,7 +7,7 @@ use super::FaultStage;
 use crate::plan::{Field, Subject, Term, Trigger};
 
 impl World {
-    /// Lets begin and end what waited for the state that there is now.
+    /// Starts or ends each fault whose trigger condition now holds.
     pub(in super::super) fn poll_triggers(&mut self) {
         if self.conditional_faults.is_empty() || !self.is_injecting_faults() {
             return;

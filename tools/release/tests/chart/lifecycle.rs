@@ -1,4 +1,4 @@
-//! The auth job, and upgrades that restart pods.
+//! Tests of the chart's auth setup job and of upgrades that restart pods.
 
 use serde_json::{Value, json};
 
@@ -25,8 +25,8 @@ fn the_job_enables_auth_on_upgrade_from_any_partial_state() {
         "user grant-role root root",
     ];
     let without_auth = json!({"auth": {"rbac": {"create": false}}});
-    let installed = Release::install(&without_auth).expect("it renders");
-    let upgraded = Release::upgrade(&with_password()).expect("it renders");
+    let installed = Release::install(&without_auth).unwrap();
+    let upgraded = Release::upgrade(&with_password()).unwrap();
     let hook = &upgraded.object("Job")["metadata"]["annotations"]["helm.sh/hook"];
     assert_eq!(hook, "post-install,post-upgrade");
     for done in 1..=steps.len() {
@@ -50,18 +50,18 @@ fn the_job_can_run_again_and_keeps_a_changed_password() {
     let tls =
         json!({"secureTransport": true, "enableAuthentication": true, "existingSecret": "tls"});
     let mutual_tls = json!({"auth": {"client": tls}});
-    let release = Release::install(&mutual_tls).expect("it renders");
+    let release = Release::install(&mutual_tls).unwrap();
     let mut pods = Pods::new(&mutual_tls);
     pods.start(&release);
     pods.run_job(&release);
     pods.run_job(&release);
 
-    let release = Release::install(&with_password()).expect("it renders");
+    let release = Release::install(&with_password()).unwrap();
     let mut pods = Pods::new(&with_password());
     pods.start(&release);
     pods.run_job(&release);
     let stale = json!({"auth": {"rbac": {"rootPassword": "stale"}}});
-    pods.run_job(&Release::upgrade(&stale).expect("it renders"));
+    pods.run_job(&Release::upgrade(&stale).unwrap());
     assert!(ctl(&pods, &release, "--user root:secret put a 1"));
 }
 
@@ -80,7 +80,7 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
         "image": {"pullSecrets": ["first", {"name": "second"}]},
         "serviceAccount": {"annotations": {"eks.amazonaws.com/role-arn": "arn"}},
     });
-    let release = Release::install(&values).expect("it renders");
+    let release = Release::install(&values).unwrap();
     let (member, job) = (release.pod("StatefulSet"), release.pod("Job"));
     let member_only = [
         "affinity",
@@ -88,7 +88,7 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
         "volumes",
         "terminationGracePeriodSeconds",
     ];
-    for (field, value) in member.as_object().expect("a pod") {
+    for (field, value) in member.as_object().unwrap() {
         assert!(
             member_only.contains(&field.as_str()) || job[field] == *value,
             "{field}"
@@ -114,7 +114,7 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
 #[ignore = "needs helm: run ci/chart.sh"]
 fn a_single_member_without_a_volume_restarts_after_an_upgrade() {
     let values = json!({"persistence": {"enabled": false}});
-    Pods::new(&values).start(&Release::upgrade(&values).expect("it renders"));
+    Pods::new(&values).start(&Release::upgrade(&values).unwrap());
 }
 
 /// `helm upgrade --reuse-values` does not add the defaults of a newer chart.
@@ -126,7 +126,7 @@ fn values_that_the_first_release_lacked_may_be_missing() {
         "allowPeerUrlChange": null,
         "auth": {"rbac": {"job": null}},
     });
-    Release::upgrade(&values).expect("it renders");
+    Release::upgrade(&values).unwrap();
 }
 
 #[test]
@@ -138,5 +138,5 @@ fn values_that_would_never_become_ready_are_rejected() {
         let error = Release::install(values).expect_err(name);
         assert!(error.contains(name), "{error}");
     }
-    Release::upgrade(&ordered).expect("a cluster that grew from one member can upgrade");
+    Release::upgrade(&ordered).unwrap();
 }

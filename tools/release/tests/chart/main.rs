@@ -1,4 +1,5 @@
-//! The Helm chart: values, their schema and the templates agree. Where helm is on the PATH, it reads them, too.
+//! Tests that the Helm chart's values, schema and templates are consistent. If `helm` is on the
+//! PATH, they also lint and render the chart.
 //!
 //! The ignored tests need helm, curl and the workspace's binaries. `ci/chart.sh` runs them.
 
@@ -29,12 +30,12 @@ fn chart() -> PathBuf {
 }
 
 fn read(name: &str) -> String {
-    fs::read_to_string(chart().join(name)).expect("a file of the chart")
+    fs::read_to_string(chart().join(name)).unwrap()
 }
 
 fn defaults() -> Value {
     let text = read("values.yaml");
-    release::to_json(&Yaml::load_from_str(&text).expect("it is YAML")[0])
+    release::to_json(&Yaml::load_from_str(&text).unwrap()[0])
 }
 
 /// Merges objects recursively, as Helm merges values files.
@@ -50,24 +51,24 @@ fn merged(base: &Value, changes: &Value) -> Value {
     result.into()
 }
 
-/// The paths of all values, groups included.
+/// Returns the dotted path of every key in `values.yaml`, including keys of nested mappings.
 fn values() -> BTreeSet<String> {
     fn walk(node: &Yaml<'_>, path: &str, found: &mut BTreeSet<String>) {
         for (name, value) in node.as_mapping().into_iter().flatten() {
-            let name = name.as_str().expect("names are text");
+            let name = name.as_str().unwrap();
             let path = format!("{path}.{name}");
             walk(value, &path, found);
             found.insert(path);
         }
     }
     let text = read("values.yaml");
-    let documents = Yaml::load_from_str(&text).expect("it is YAML");
+    let documents = Yaml::load_from_str(&text).unwrap();
     let mut found = BTreeSet::new();
     walk(&documents[0], "", &mut found);
     found
 }
 
-/// The paths that the schema allows.
+/// Returns the dotted path of every key that `values.schema.json` allows.
 fn allowed() -> BTreeSet<String> {
     fn walk(node: &Value, path: &str, found: &mut BTreeSet<String>) {
         for (name, value) in node["properties"].as_object().into_iter().flatten() {
@@ -76,7 +77,7 @@ fn allowed() -> BTreeSet<String> {
             found.insert(path);
         }
     }
-    let schema = serde_json::from_str(&read("values.schema.json")).expect("it is JSON");
+    let schema = serde_json::from_str(&read("values.schema.json")).unwrap();
     let mut found = BTreeSet::new();
     walk(&schema, "", &mut found);
     found
@@ -93,9 +94,9 @@ fn schema_and_values_file_have_the_same_keys() {
 fn templates_reference_only_defined_values() {
     let values = values();
     let mut references = 0;
-    for entry in fs::read_dir(chart().join("templates")).expect("templates") {
-        let path = entry.expect("a template").path();
-        let text = fs::read_to_string(&path).expect("a template");
+    for entry in fs::read_dir(chart().join("templates")).unwrap() {
+        let path = entry.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
         for rest in text.split(".Values").skip(1) {
             let is_part = |character: char| character.is_ascii_alphanumeric() || character == '.';
             let value: String = rest.chars().take_while(|it| is_part(*it)).collect();
@@ -114,14 +115,14 @@ fn templates_reference_only_defined_values() {
 #[test]
 fn chart_version_matches_the_binaries() {
     let text = read("Chart.yaml");
-    let documents = Yaml::load_from_str(&text).expect("it is YAML");
+    let documents = Yaml::load_from_str(&text).unwrap();
     for field in ["version", "appVersion"] {
         let version = documents[0][field].as_str();
         assert_eq!(version, Some(env!("CARGO_PKG_VERSION")), "{field}");
     }
 }
 
-/// Values that bring in what is left out otherwise.
+/// Sets of `--set` overrides that exercise the optional parts of the templates.
 const VALUE_SETS: [&[&str]; 4] = [
     &[],
     &[
@@ -166,16 +167,16 @@ fn helm_lints_and_renders_the_chart() {
         return;
     }
     for overrides in VALUE_SETS {
-        let checked = helm(&["lint", "--strict"], overrides).expect("it started before");
+        let checked = helm(&["lint", "--strict"], overrides).unwrap();
         assert!(checked.status.success(), "{overrides:?}: {checked:?}");
-        let rendered = helm(&["template", "release"], overrides).expect("it started before");
+        let rendered = helm(&["template", "release"], overrides).unwrap();
         assert!(rendered.status.success(), "{overrides:?}: {rendered:?}");
-        let text = String::from_utf8(rendered.stdout).expect("it is text");
-        let objects = Yaml::load_from_str(&text).expect("it is YAML");
+        let text = String::from_utf8(rendered.stdout).unwrap();
+        let objects = Yaml::load_from_str(&text).unwrap();
         let kinds = objects.iter().filter_map(|object| object["kind"].as_str());
         assert!(kinds.filter(|kind| *kind == "StatefulSet").count() == 1);
     }
-    let rejected = helm(&["template"], &["volumePermissions.enabled=true"]).expect("as before");
+    let rejected = helm(&["template"], &["volumePermissions.enabled=true"]).unwrap();
     let error = String::from_utf8_lossy(&rejected.stderr);
     assert!(error.contains("volumePermissions"), "{error}");
 }

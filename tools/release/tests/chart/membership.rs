@@ -1,4 +1,5 @@
-//! Checks that look at the running release, against a mock of the Kubernetes API on loopback.
+//! Tests of the chart's safety checks that inspect the live release, against a mock Kubernetes API
+//! on loopback.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -11,8 +12,8 @@ use crate::release::{NAME, Release, text};
 
 /// Renders `values` while `objects` exist in the namespace.
 fn render(objects: &[Value], values: &Value, is_upgrade: bool) -> Result<Release, String> {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
     let objects = objects.to_vec();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -20,13 +21,13 @@ fn render(objects: &[Value], values: &Value, is_upgrade: bool) -> Result<Release
             let _ = respond(&stream, &objects);
         }
     });
-    let kubeconfig = NamedTempFile::new().expect("a temporary file");
+    let kubeconfig = NamedTempFile::new().unwrap();
     let config = json!({
         "clusters": [{"name": "mock", "cluster": {"server": format!("http://{address}")}}],
         "contexts": [{"name": "mock", "context": {"cluster": "mock"}}],
         "current-context": "mock",
     });
-    std::fs::write(&kubeconfig, config.to_string()).expect("it is writable");
+    std::fs::write(&kubeconfig, config.to_string()).unwrap();
     let upgrade = format!("--is-upgrade={is_upgrade}");
     let flags = [
         "--dry-run=server",
@@ -94,7 +95,7 @@ fn resource(path: &str, objects: &[Value]) -> Option<Value> {
 }
 
 fn three_members() -> Value {
-    let release = Release::install(&json!({"replicaCount": 3})).expect("it renders");
+    let release = Release::install(&json!({"replicaCount": 3})).unwrap();
     release.object("StatefulSet").clone()
 }
 
@@ -114,7 +115,7 @@ fn scaling_down_needs_every_stopped_member_to_be_removed() {
     let last = [format!("{NAME}-2")];
     check_upgrade(&live, &json!({"replicaCount": 3}), "");
     check_upgrade(&live, &json!({"replicaCount": 4}), "");
-    // An upgrade that forgets its values falls back to one replica.
+    // An upgrade that omits the earlier values falls back to the default of one replica.
     check_upgrade(&live, &json!({}), "member remove");
     check_upgrade(
         &live,
@@ -149,10 +150,10 @@ fn reinstalling_on_the_volumes_of_a_larger_cluster_is_rejected() {
         let name = format!("data-{NAME}-{ordinal}");
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}})
     });
-    let error = render(&claims, &json!({}), false).expect_err("it has no quorum");
+    let error = render(&claims, &json!({}), false).unwrap_err();
     assert!(error.contains("set replicaCount=3"), "{error}");
-    render(&claims, &json!({"replicaCount": 3}), false).expect("it has all members");
-    let error = render(&claims[..1], &json!({"replicaCount": 3}), false).expect_err("it forks");
+    render(&claims, &json!({"replicaCount": 3}), false).unwrap();
+    let error = render(&claims[..1], &json!({"replicaCount": 3}), false).unwrap_err();
     assert!(error.contains("second cluster"), "{error}");
 }
 
@@ -187,11 +188,12 @@ fn the_peer_ca_is_used_unless_the_secret_has_none_or_the_values_set_it() {
         ("tls.crt", None),
     ] {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "data": {key: "eA=="}});
-        let release = render(&[secret], &values, false).expect("it renders");
+        let release = render(&[secret], &values, false).unwrap();
         assert_eq!(release.variable(VARIABLE), expected);
     }
-    // The server rejects a flag together with its variable.
+    // The server rejects a flag that is also set as an environment variable, so the chart must omit
+    // the variable.
     let with_flag = merged(&values, &json!({"args": ["--peer-trusted-ca-file=/ca"]}));
-    let release = Release::install(&with_flag).expect("it renders");
+    let release = Release::install(&with_flag).unwrap();
     assert_eq!(release.variable(VARIABLE), None);
 }

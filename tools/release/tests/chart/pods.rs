@@ -23,7 +23,7 @@ use crate::release::{Release, items, text};
 /// Only ends a test that would otherwise hang.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The password in a secret that the chart does not create.
+/// The root password to assume when it comes from an existing secret instead of the chart.
 const EXISTING_PASSWORD: &str = "-$(it's: odd)";
 
 pub(crate) struct Pods {
@@ -31,7 +31,8 @@ pub(crate) struct Pods {
     /// The local port for each pod ordinal and container port.
     ports: BTreeMap<(u64, u64), u16>,
     directory: TempDir,
-    /// The values that name the files in the secrets, with the chart's defaults.
+    /// The release's values merged with the chart's defaults. They determine the file names in
+    /// secrets.
     values: Value,
     ca: Authority,
 }
@@ -43,7 +44,7 @@ impl Pods {
         Self {
             members: BTreeMap::new(),
             ports: BTreeMap::new(),
-            directory: TempDir::new().expect("a temporary directory"),
+            directory: TempDir::new().unwrap(),
             values: crate::merged(&crate::defaults(), values),
             ca,
         }
@@ -53,12 +54,12 @@ impl Pods {
     pub(crate) fn start(&mut self, release: &Release) {
         self.stop();
         let replicas = release.object("StatefulSet")["spec"]["replicas"].as_u64();
-        let ordinals = 0..replicas.expect("a number of replicas");
+        let ordinals = 0..replicas.unwrap();
         let pod = release.pod("StatefulSet");
         let container = &pod["containers"][0];
         for ordinal in ordinals.clone() {
             for port in items(&container["ports"]) {
-                let port = port["containerPort"].as_u64().expect("a port number");
+                let port = port["containerPort"].as_u64().unwrap();
                 assert!(
                     (1..=65535).contains(&port),
                     "Kubernetes rejects port {port}"
@@ -80,11 +81,12 @@ impl Pods {
         let pod = release.pod("Job");
         assert!(pod["initContainers"].is_null());
         let mut command = self.command(release, pod, 0, &arguments(&pod["containers"][0]));
-        let output = command.output().expect("the binary is built");
+        let output = command.output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// Runs the commands in the notes with a shell, in which `kubectl` only reports its arguments.
+    /// Runs the commands from the chart's `NOTES.txt` in a shell with a stub `kubectl`, then runs
+    /// the `kubectl exec` command in the first pod.
     pub(crate) fn run_notes(&self, release: &Release) -> Output {
         let kubectl =
             r#"kubectl() { if [ "$1" = get ]; then echo "$SECRET"; else printf '%s\n' "$@"; fi; }"#;
@@ -94,7 +96,7 @@ impl Pods {
             .args(["-ec", &script.join("\n")])
             .env("SECRET", STANDARD.encode(root_password(release)))
             .output();
-        let stdout = String::from_utf8(output.expect("there is a shell").stdout).expect("UTF-8");
+        let stdout = String::from_utf8(output.unwrap().stdout).unwrap();
         let arguments: Vec<_> = stdout.lines().skip_while(|word| *word != "--").collect();
         self.exec(release, &arguments[1..])
     }
@@ -102,7 +104,7 @@ impl Pods {
     /// Runs a command in the first pod, like `kubectl exec`.
     pub(crate) fn exec(&self, release: &Release, arguments: &[&str]) -> Output {
         let mut command = self.command(release, release.pod("StatefulSet"), 0, arguments);
-        command.output().expect("the binary is built")
+        command.output().unwrap()
     }
 
     fn command(&self, release: &Release, pod: &Value, ordinal: u64, arguments: &[&str]) -> Command {
@@ -181,24 +183,24 @@ impl Pods {
             let secret = volume.and_then(|volume| volume.get("secret"));
             assert!(secret.is_none_or(|secret| !text(&secret["secretName"]).is_empty()));
             if !directory.exists() {
-                fs::create_dir_all(&directory).expect("it is writable");
+                fs::create_dir_all(&directory).unwrap();
                 if secret.is_some() {
                     self.fill_secret(&directory);
                 }
             }
             paths.push(path);
         }
-        // The temporary directory itself is usually below this one.
+        // Do not rewrite `/tmp`, because the test's own temporary directory is usually below it.
         paths.retain(|path| *path != "/tmp");
         paths
     }
 
     fn fill_secret(&self, directory: &Path) {
         let side = directory.file_name().and_then(|name| name.to_str());
-        let values = &self.values["auth"][side.expect("client, peer or token")];
+        let values = &self.values["auth"][side.unwrap()];
         if let Some(method) = values["signMethod"].as_str() {
             let file = directory.join(text(&values["privateKey"]["filename"]));
-            return fs::write(file, signing_key(method)).expect("it is writable");
+            return fs::write(file, signing_key(method)).unwrap();
         }
         for (value, source) in [
             ("certFilename", "pod.pem"),
@@ -207,30 +209,31 @@ impl Pods {
         ] {
             let name = text(&values[value]);
             if !name.is_empty() {
-                fs::copy(self.ca.path(source), directory.join(name)).expect("it is writable");
+                fs::copy(self.ca.path(source), directory.join(name)).unwrap();
             }
         }
     }
 
-    /// Polls a probe as the kubelet does. The log cannot tell: `logLevel` may silence it.
+    /// Polls the readiness endpoint as the kubelet does. Waiting for a log line would not work,
+    /// because `logLevel` may suppress it.
     fn wait_until_ready(&mut self, container: &Value, ordinal: u64) {
         let probes = ["readinessProbe", "startupProbe"].map(|it| &container[it]["httpGet"]);
         let probe = probes.into_iter().find(|probe| probe["path"] == "/readyz");
-        let probe = probe.expect("a probe for readiness");
+        let probe = probe.unwrap();
         let mut ports = items(&container["ports"]).iter();
         let port = ports.find(|port| port["name"] == probe["port"]);
         let port = port.and_then(|port| port["containerPort"].as_u64());
-        let port = self.ports[&(ordinal, port.expect("the probe's port is declared"))];
+        let port = self.ports[&(ordinal, port.unwrap())];
         let url = format!("{}://127.0.0.1:{port}/readyz", text(&probe["scheme"]));
         let flags = ["--fail", "--insecure", "--noproxy", "*", "--max-time", "5"];
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let output = Command::new("curl").args(flags).arg(&url).output();
-            if output.expect("curl is on the PATH").status.success() {
+            if output.unwrap().status.success() {
                 return;
             }
-            let member = self.members.get_mut(&ordinal).expect("it was started");
-            let is_running = member.child.try_wait().expect("it is a child").is_none();
+            let member = self.members.get_mut(&ordinal).unwrap();
+            let is_running = member.child.try_wait().unwrap().is_none();
             assert!(is_running || member.log.wait_for_end());
             let is_starting = is_running && Instant::now() < deadline;
             assert!(is_starting, "not ready:\n{}", member.log.text());
@@ -240,7 +243,7 @@ impl Pods {
 
     fn stop(&mut self) {
         for mut member in std::mem::take(&mut self.members).into_values() {
-            // It may have exited already.
+            // The process may have exited already.
             let _ = member.child.kill();
             let _ = member.child.wait();
         }
@@ -258,10 +261,11 @@ pub(crate) fn root_password(release: &Release) -> String {
     let Some(encoded) = data.and_then(|data| data.values().next()) else {
         return EXISTING_PASSWORD.to_owned();
     };
-    String::from_utf8(STANDARD.decode(text(encoded)).expect("Base64")).expect("UTF-8")
+    String::from_utf8(STANDARD.decode(text(encoded)).unwrap()).unwrap()
 }
 
-/// The command line of a container. The image has a default command, but no entrypoint.
+/// Returns the command line of a container. The container image has a default command, but no
+/// entrypoint.
 fn arguments(container: &Value) -> Vec<&str> {
     let command_line = items(&container["command"]).iter();
     let command_line: Vec<_> = command_line
@@ -287,9 +291,9 @@ fn signing_key(method: &str) -> String {
         "ES384" => &rcgen::PKCS_ECDSA_P384_SHA384,
         "ES512" => &rcgen::PKCS_ECDSA_P521_SHA512,
         "EdDSA" => &rcgen::PKCS_ED25519,
-        // Any bytes will do as the shared secret of HS256.
+        // An RSA key also works for HS256, which accepts any bytes as its shared secret.
         _ => &rcgen::PKCS_RSA_SHA256,
     };
-    let key = KeyPair::generate_for(algorithm).expect("a supported algorithm");
+    let key = KeyPair::generate_for(algorithm).unwrap();
     key.serialize_pem()
 }

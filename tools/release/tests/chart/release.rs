@@ -7,7 +7,7 @@ use saphyr::{LoadableYamlNode as _, Yaml};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-/// The pods of the release `store` are this, a hyphen and their ordinal.
+/// Name prefix of the pods of the release `store`. Each pod is named `<NAME>-<ordinal>`.
 pub(crate) const NAME: &str = "store-quorate";
 
 /// The objects that Helm would send to Kubernetes.
@@ -26,7 +26,8 @@ impl Release {
         Self::render(values, &["--is-upgrade"], "/dev/null".as_ref())
     }
 
-    /// Returns Helm's error output if it rejects the values.
+    /// Renders the chart with `helm template`. Returns Helm's error output if it rejects the
+    /// values.
     pub(crate) fn render(
         values: &Value,
         flags: &[&str],
@@ -42,9 +43,10 @@ impl Release {
             .unwrap_or_default();
         extra.push(notes.into());
         values["extraDeploy"] = extra.into();
-        // A file, because Helm reads its numbers as floats, unlike those of `--set`.
-        let file = NamedTempFile::new().expect("a temporary file");
-        std::fs::write(&file, values.to_string()).expect("it is writable");
+        // Pass the values as a file, because Helm parses numbers in a file as floats, unlike those
+        // in `--set`.
+        let file = NamedTempFile::new().unwrap();
+        std::fs::write(&file, values.to_string()).unwrap();
         let output = Command::new("helm")
             .args(["template", "store"])
             .arg(crate::chart())
@@ -53,19 +55,19 @@ impl Release {
             .args(flags)
             .env("KUBECONFIG", kubeconfig)
             .output()
-            .expect("helm is on the PATH");
+            .unwrap();
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
-        let text = String::from_utf8(output.stdout).expect("UTF-8");
-        let documents = Yaml::load_from_str(&text).expect("it is YAML");
+        let text = String::from_utf8(output.stdout).unwrap();
+        let documents = Yaml::load_from_str(&text).unwrap();
         let objects: Vec<_> = documents.iter().map(to_json).collect();
         let notes = objects.iter().find_map(|it| it["data"]["notes"].as_str());
-        let notes = notes.expect("the notes were rendered").to_owned();
+        let notes = notes.unwrap().to_owned();
         Ok(Self { objects, notes })
     }
 
-    /// The first object of a kind, or null.
+    /// Returns the first object of `kind`, or null if there is none.
     pub(crate) fn object(&self, kind: &str) -> &Value {
         let found = self.objects.iter().find(|object| object["kind"] == kind);
         found.unwrap_or(&Value::Null)
@@ -84,12 +86,12 @@ impl Release {
     }
 }
 
-/// The items of a list that may be missing.
+/// Returns the items of a JSON array, or an empty slice if the array is missing.
 pub(crate) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Kubernetes rejects a number or a boolean where it expects a string.
+/// Returns `value` as a string. Panics on any other type, which Kubernetes would also reject.
 #[track_caller]
 pub(crate) fn text(value: &Value) -> &str {
     match value {

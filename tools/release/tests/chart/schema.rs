@@ -1,4 +1,5 @@
-//! Every value that the schema allows either starts a member or is rejected by name.
+//! Tests that every value allowed by the chart's schema either starts a member or is rejected with
+//! an error that names it.
 //!
 //! The cases are derived from the schema, so a new value is covered as soon as it is declared.
 
@@ -11,7 +12,7 @@ use crate::pods::{Pods, root_password};
 use crate::release::{Release, items, text};
 use crate::{merged, read};
 
-/// One value at a time is changed in these, which turn on everything that is optional.
+/// Returns base values that enable every optional feature. Each case changes one of them.
 fn everything_on() -> Value {
     let tls =
         json!({"secureTransport": true, "enableAuthentication": true, "existingSecret": "tls"});
@@ -28,11 +29,12 @@ fn everything_on() -> Value {
     })
 }
 
-/// A value to try.
+/// A test case: one chart value and the path of the key to set it at.
 struct Case {
     path: Vec<String>,
     value: Value,
-    /// False for boundary values and strings that YAML or the server might misread.
+    /// Whether the chart must accept the value. False for boundary values and for strings that YAML
+    /// or the server might misparse.
     must_render: bool,
 }
 
@@ -54,7 +56,7 @@ fn cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
         match text(&kind) {
             "boolean" => valid.extend([json!(true), json!(false)]),
             "string" => odd.extend(["", "123", "a: b, c"].map(Value::from)),
-            // Each replica is a process.
+            // Keep `replicaCount` small, because each replica runs as a process.
             "integer" if path == ["replicaCount"] => valid.extend([1, 2, 3].map(Value::from)),
             "integer" => {
                 valid.push(json!(1));
@@ -78,7 +80,8 @@ fn cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
     }
 }
 
-/// Most lists are passed to Kubernetes as they are; these few reach the member.
+/// Returns a sample for the list value at `path`. Most lists go to Kubernetes unchanged, so only a
+/// few need realistic content.
 fn list_example(path: &str) -> Value {
     match path {
         "command" => json!(["etcd", "--snapshot-count=5000"]),
@@ -94,7 +97,7 @@ fn list_example(path: &str) -> Value {
 #[test]
 #[ignore = "needs helm: run ci/chart.sh"]
 fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
-    let schema = serde_json::from_str(&read("values.schema.json")).expect("it is JSON");
+    let schema = serde_json::from_str(&read("values.schema.json")).unwrap();
     let mut all = Vec::new();
     cases(&schema, &[], &mut all);
     assert!(all.len() > 300);
@@ -107,7 +110,7 @@ fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
             Ok(release) => check(&release, &values, &mut started),
             Err(error) => {
                 assert!(!case.must_render, "{error}");
-                assert!(error.contains(case.path.last().expect("a name")), "{error}");
+                assert!(error.contains(case.path.last().unwrap()), "{error}");
             }
         };
         if catch_unwind(AssertUnwindSafe(check)).is_err() {
@@ -126,19 +129,20 @@ fn every_combination_of_tls_values_forms_a_cluster() {
             "secureTransport": bits & 1 != 0,
             "useAutoTLS": bits & 2 != 0,
             "enableAuthentication": bits & 4 != 0,
-            // Only certificates from a secret need one.
+            // A secret is needed only when TLS is enabled without auto TLS.
             "existingSecret": if bits & 3 == 1 { "tls" } else { "" },
         });
         println!("{tls}");
         let values = json!({"replicaCount": 2, "auth": {"client": tls, "peer": tls}});
-        let release = Release::install(&values).expect("it renders");
+        let release = Release::install(&values).unwrap();
         check(&release, &values, &mut BTreeSet::new());
         let is_ineffective = bits & 4 != 0 && bits != 5;
         assert_eq!(release.notes.contains("WARNING"), is_ineffective);
     }
 }
 
-/// Installs a release and follows its notes, unless one with the same processes has been `started`.
+/// Starts the pods of `release` and runs the commands in its notes. Skips that if `started` shows
+/// that identical processes were already tested.
 fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
     release.objects.iter().for_each(check_types);
     let process = |kind| {
@@ -162,7 +166,7 @@ fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
     let mut pods = Pods::new(values);
     if release.variable("ETCD_INITIAL_CLUSTER_STATE") == Some("existing") {
         let new = merged(values, &json!({"initialClusterState": "new"}));
-        pods.start(&Release::install(&new).expect("it renders"));
+        pods.start(&Release::install(&new).unwrap());
     }
     pods.start(release);
     if !release.object("Job").is_null() {

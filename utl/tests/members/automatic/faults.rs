@@ -1,5 +1,6 @@
-//! Real members whose backups meet clones, deletions, leader changes and an upgrade. The state
-//! machine's own tests cover the interleavings; these cover the driver and the commands.
+//! Tests automatic backups of real members under cloned clusters, deleted objects, leader changes
+//! and an upgrade. The backup state machine's own tests cover interleavings; these cover its driver
+//! and the commands.
 
 use std::path::Path;
 
@@ -42,18 +43,18 @@ async fn until_restorable(target: &TestTarget, revision: i64) {
 
 pub(super) fn timelines(target: &TestTarget) -> Vec<serde_json::Value> {
     let arguments = ["backup", "list", &target.address, "-w", "json"];
-    serde_json::from_str(&run_ok(Path::new("."), &arguments)).expect("a JSON array")
+    serde_json::from_str(&run_ok(Path::new("."), &arguments)).unwrap()
 }
 
 fn copy_directory(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("writable");
-    for entry in std::fs::read_dir(from).expect("readable") {
-        let entry = entry.expect("readable");
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
             copy_directory(&from, &to);
         } else {
-            std::fs::copy(from, to).expect("writable");
+            std::fs::copy(from, to).unwrap();
         }
     }
 }
@@ -63,7 +64,7 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/backup-0.1.0");
     let target = &TestTarget::new();
     copy_directory(&fixture.join("place"), &target.root);
-    // The hashes are those that the member of version 0.1.0 reported.
+    // The expected hashes were reported by the 0.1.0 member that wrote the fixture.
     let check_old_states = || {
         for (flags, hash) in [
             (["--revision", "11"], "3183573307"),
@@ -82,7 +83,7 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
     copy_directory(&fixture.join("data"), &member.data_dir());
     member.start();
     member.wait_for_log("resumed continuous backup");
-    let last = put(&member, 20).await.expect("it serves");
+    let last = put(&member, 20).await.unwrap();
     let expected = hash(&member, last).await;
     assert!(member.terminate().success());
     assert_eq!(timelines(target).len(), 1);
@@ -94,16 +95,17 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
 async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster() {
     let target = &TestTarget::new();
     let production = start_member(target);
-    let revision = put(&production, 0).await.expect("it serves");
+    let revision = put(&production, 0).await.unwrap();
     until_restorable(target, revision).await;
 
-    // The peer URL determines the cluster id. The drill listens on another one.
+    // Restoring with production's peer URL gives the drill the same cluster ID. The drill still
+    // listens on its own address.
     let mut drill = backed_up_to(target, Member::cluster(1)).remove(0);
     drill.peer_url.clone_from(&production.peer_url);
     restore(target, &drill, &[]);
     drill.start();
     drill.wait_for_log(SNAPSHOT_UPLOADED);
-    let drilled = put(&drill, 1).await.expect("it serves");
+    let drilled = put(&drill, 1).await.unwrap();
     assert!(drill.terminate().success());
 
     production.wait_for_log("another cluster with the same id is writing backups");
@@ -112,7 +114,7 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
     assert!(error.contains("newer than the backup"), "{error}");
     let clone = &timelines(target)[1];
     assert_eq!(clone["remark"], "used only with --timeline");
-    let name = clone["timeline"].as_str().expect("a name");
+    let name = clone["timeline"].as_str().unwrap();
     assert!(verify(target, &["--timeline", name]).contains(&format!("revision {drilled} ")));
     assert!(
         verify_fails(target, &["--timeline", "other"]).contains("timeline other does not exist")
@@ -123,10 +125,10 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
 async fn an_emptied_target_is_reported_and_refilled_without_a_write() {
     let target = &TestTarget::new();
     let member = start_member(target);
-    let revision = put(&member, 0).await.expect("it serves");
+    let revision = put(&member, 0).await.unwrap();
     until_restorable(target, revision).await;
     for path in [objects(target, "log-"), objects(target, "image-")].concat() {
-        std::fs::remove_file(path).expect("it exists");
+        std::fs::remove_file(path).unwrap();
     }
     member.wait_for_log("part of the backup history is lost");
     until_restorable(target, revision).await;
@@ -136,10 +138,10 @@ async fn an_emptied_target_is_reported_and_refilled_without_a_write() {
 async fn a_deleted_last_segment_fails_verify() {
     let target = &TestTarget::new();
     let mut member = start_member(target);
-    put(&member, 0).await.expect("it serves");
+    put(&member, 0).await.unwrap();
     assert!(member.terminate().success());
-    let last = objects(target, "log-").pop().expect("there is a segment");
-    std::fs::remove_file(last).expect("it exists");
+    let last = objects(target, "log-").pop().unwrap();
+    std::fs::remove_file(last).unwrap();
     let error = verify_fails(target, &[]);
     assert!(error.contains("but are now missing"), "{error}");
 }
@@ -152,8 +154,8 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let first = leader(&members).await;
     let next = (first + 1) % 3;
     members[first].wait_for_log(SNAPSHOT_UPLOADED);
-    let revision = put(&members[next], 0).await.expect("it serves");
-    // Times are exact only to within a second.
+    let revision = put(&members[next], 0).await.unwrap();
+    // Backup timestamps are accurate only to one second.
     let written = Moment::now();
     until("the clock advances", || Moment::now().0 > written.0 + 1000).await;
     let time = Moment::now().to_string();
@@ -163,19 +165,20 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
         .await
         .status(pb::StatusRequest {})
         .await;
-    let header = status.expect("it serves").into_inner().header;
-    let target_id = header.expect("a header").member_id;
+    let header = status.unwrap().into_inner().header;
+    let target_id = header.unwrap().member_id;
     let mut maintenance = members[first].maintenance().await;
     let moved = maintenance.move_leader(pb::MoveLeaderRequest { target_id });
-    moved.await.expect("it leads");
+    moved.await.unwrap();
     members[next].wait_for_log("resumed continuous backup");
-    let later = put(&members[next], 1).await.expect("it leads");
+    let later = put(&members[next], 1).await.unwrap();
     until_restorable(target, later).await;
 
-    // A stalled machine may leave the time unknown, but the result is never an older state.
+    // On a stalled machine the write's time may be unknown, but the result must never be an older
+    // state.
     let arguments = ["backup", "verify", &target.address, "--time", &time];
     let output = quorateutl(Path::new("."), &arguments);
-    let combined = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    let combined = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let is_exact = combined.contains(&format!("Restored: revision {revision} "));
     assert!(
         is_exact || combined.contains("at unknown times"),
@@ -187,18 +190,18 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
 async fn writes_from_before_a_crash_are_not_silently_dated_after_it() {
     let target = &TestTarget::new();
     let mut member = start_member(target);
-    // A file in place of the target keeps the write from being uploaded.
+    // Replace the target directory with a file, so the write cannot be uploaded.
     let moved = target.root.with_extension("away");
-    std::fs::rename(&target.root, &moved).expect("it exists");
+    std::fs::rename(&target.root, &moved).unwrap();
     while std::fs::write(&target.root, "").is_err() {
-        // The member has recreated the directory in between.
+        // The member recreated the directory after the rename.
         let _ = std::fs::remove_dir_all(&target.root);
     }
-    let revision = put(&member, 0).await.expect("it serves");
+    let revision = put(&member, 0).await.unwrap();
     member.kill();
     let time = Moment::now().to_string();
-    std::fs::remove_file(&target.root).expect("it exists");
-    std::fs::rename(moved, &target.root).expect("it exists");
+    std::fs::remove_file(&target.root).unwrap();
+    std::fs::rename(moved, &target.root).unwrap();
     member.start();
     until_restorable(target, revision).await;
     let error = verify_fails(target, &["--time", &time]);
@@ -207,12 +210,12 @@ async fn writes_from_before_a_crash_are_not_silently_dated_after_it() {
 
 #[tokio::test]
 async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().unwrap();
     let foreign = directory.path().join("volume/lost+found/file.part");
-    std::fs::create_dir_all(foreign.parent().expect("a parent")).expect("writable");
-    std::fs::write(&foreign, "foreign").expect("writable");
-    std::os::unix::fs::symlink("volume", directory.path().join("link")).expect("writable");
-    let depth = std::env::current_dir().expect("it exists").iter().count();
+    std::fs::create_dir_all(foreign.parent().unwrap()).unwrap();
+    std::fs::write(&foreign, "foreign").unwrap();
+    std::os::unix::fs::symlink("volume", directory.path().join("link")).unwrap();
+    let depth = std::env::current_dir().unwrap().iter().count();
     let relative = format!(
         "{}{}/link/",
         "../".repeat(depth),
@@ -223,7 +226,7 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
         .remove(0)
         .with(&["--backup-dir", &relative]);
     member.start();
-    let revision = put(&member, 0).await.expect("it serves");
+    let revision = put(&member, 0).await.unwrap();
     member.wait_for_log(SNAPSHOT_UPLOADED);
     assert!(member.terminate().success());
     let verified = run_ok(directory.path(), &["backup", "verify", "link/", "--all"]);
@@ -234,7 +237,7 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
 #[tokio::test]
 async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let target = &TestTarget::new();
-    // Only the leader backs up, as if its successor were shutting down too.
+    // Enable backups on one member only, as if the next leader were also shutting down.
     let mut members = Member::cluster(3);
     start(&mut members);
     let follower = (leader(&members).await + 1) % 3;
@@ -245,7 +248,7 @@ async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let status = first.maintenance().await.status(pb::StatusRequest {}).await;
     let target_id = status.unwrap().into_inner().header.unwrap().member_id;
     for member in &members {
-        // Only the leader accepts the request.
+        // Send the request to every member, because only the leader accepts it.
         let mut maintenance = member.maintenance().await;
         let _ = maintenance
             .move_leader(pb::MoveLeaderRequest { target_id })

@@ -1,4 +1,5 @@
-//! Backups that members make by themselves, and what `quorateutl backup` makes of them.
+//! Tests automatic backups end to end: members write them, and `quorateutl backup` lists, verifies
+//! and restores them.
 
 mod faults;
 
@@ -13,10 +14,11 @@ use crate::backup::{run_failing, run_ok};
 use crate::cluster::{leader, start};
 use crate::support::Member;
 
-/// A place for backups: a folder, or a bucket on the S3 server that `ci/backup.sh` starts, which keeps objects as files.
+/// A backup target for one test: a local directory, or a bucket prefix on the S3 server that
+/// `ci/backup.sh` starts. That server stores objects as files.
 struct TestTarget {
     address: String,
-    /// Where the objects are as files.
+    /// The directory in which the target's objects are stored as files.
     root: PathBuf,
     _directory: TempDir,
 }
@@ -24,7 +26,7 @@ struct TestTarget {
 impl TestTarget {
     fn new() -> Self {
         let Some(bucket) = std::env::var_os("QUORATE_TEST_BUCKET") else {
-            let directory = TempDir::new().expect("a directory");
+            let directory = TempDir::new().unwrap();
             let root = directory.path().join("place");
             return Self {
                 address: path_str(&root).to_owned(),
@@ -32,10 +34,10 @@ impl TestTarget {
                 _directory: directory,
             };
         };
-        let directory = TempDir::new_in(&bucket).expect("a directory");
+        let directory = TempDir::new_in(&bucket).unwrap();
         let root = directory.path().to_owned();
-        let names = [Path::new(&bucket), &root].map(|path| path.file_name().expect("a name"));
-        let [bucket, prefix] = names.map(|name| name.to_str().expect("UTF-8"));
+        let names = [Path::new(&bucket), &root].map(|path| path.file_name().unwrap());
+        let [bucket, prefix] = names.map(|name| name.to_str().unwrap());
         Self {
             address: format!("s3://{bucket}/{prefix}"),
             root,
@@ -44,16 +46,17 @@ impl TestTarget {
     }
 }
 
-/// What may be lost with a whole cluster.
+/// The recovery point objective: the longest period of writes that losing the whole cluster may
+/// cost.
 const LOSS_MAX: Duration = Duration::from_secs(10);
 
-/// What a member logs when there is something to restore from.
+/// The message that a member logs once its backup is restorable.
 const SNAPSHOT_UPLOADED: &str = "uploaded a full snapshot to the backup target";
 
 const KEYS: usize = 50;
 
 fn path_str(path: &Path) -> &str {
-    path.to_str().expect("UTF-8")
+    path.to_str().unwrap()
 }
 
 fn backed_up_to(target: &TestTarget, members: Vec<Member>) -> Vec<Member> {
@@ -69,26 +72,26 @@ async fn put(member: &Member, number: usize) -> Result<i64, tonic::Status> {
         ..pb::PutRequest::default()
     };
     let response = member.kv().await.put(request).await?.into_inner();
-    Ok(response.header.expect("a header").revision)
+    Ok(response.header.unwrap().revision)
 }
 
 async fn hash(member: &Member, revision: i64) -> u32 {
     let mut maintenance = member.maintenance().await;
     let hash = maintenance.hash_kv(pb::HashKvRequest { revision }).await;
-    hash.expect("it serves").into_inner().hash
+    hash.unwrap().into_inner().hash
 }
 
-/// The numbers that the keys hold, sorted.
+/// Returns the numbers that the test keys currently hold as values, in ascending order.
 async fn stored_numbers(member: &Member) -> Vec<usize> {
     let request = pb::RangeRequest {
         key: "key".into(),
         range_end: "kez".into(),
         ..pb::RangeRequest::default()
     };
-    let found = member.kv().await.range(request).await.expect("it serves");
+    let found = member.kv().await.range(request).await.unwrap();
     let values = found.into_inner().kvs.into_iter().map(|kv| kv.value);
     let number = |value: bytes::Bytes| std::str::from_utf8(&value).ok()?.parse().ok();
-    let mut parsed: Vec<_> = values.map(|it| number(it).expect("a number")).collect();
+    let mut parsed: Vec<_> = values.map(|it| number(it).unwrap()).collect();
     parsed.sort_unstable();
     parsed
 }
@@ -104,7 +107,7 @@ async fn until(description: &str, condition: impl Fn() -> bool) {
     result.expect(description);
 }
 
-/// Restores the first data of a member that has lost its own.
+/// Deletes a member's data directory and restores it from the backup. Returns the command's stdout.
 fn restore(target: &TestTarget, member: &Member, extra_flags: &[&str]) -> String {
     let data = member.data_dir();
     let _ = std::fs::remove_dir_all(&data);
@@ -122,14 +125,14 @@ fn restore(target: &TestTarget, member: &Member, extra_flags: &[&str]) -> String
     run_ok(Path::new("."), &arguments)
 }
 
-/// All objects of a place whose names begin so. One that is still written is none.
+/// Returns the objects in `target` whose names start with `prefix`, excluding unfinished uploads.
 fn objects(target: &TestTarget, prefix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![target.root.clone()];
     while let Some(directory) = pending.pop() {
-        // There is no folder before the first object.
+        // The directory does not exist until the first object is written.
         for entry in std::fs::read_dir(directory).into_iter().flatten() {
-            let path = entry.expect("listed").path();
+            let path = entry.unwrap().path();
             let name = path.file_name().and_then(|name| name.to_str());
             if path.is_dir() {
                 pending.push(path);
@@ -142,7 +145,7 @@ fn objects(target: &TestTarget, prefix: &str) -> Vec<PathBuf> {
     found
 }
 
-// Polling the backup blocks this thread, so the writer task needs its own.
+// Polling the backup blocks this thread, so the writer task needs a worker thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     let target = &TestTarget::new();
@@ -173,35 +176,37 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     .await;
     let killed = Instant::now();
     member.kill();
-    let acknowledged = writing.await.expect("it ends with the member");
-    std::fs::remove_dir_all(member.data_dir()).expect("it was there");
+    let acknowledged = writing.await.unwrap();
+    std::fs::remove_dir_all(member.data_dir()).unwrap();
 
     let output = restore(target, &member, &[]);
     member.start();
     let found = stored_numbers(&member).await;
-    let last = *found.last().expect("there are keys");
-    // The last write may have been made although it was not acknowledged.
-    assert!(last <= acknowledged.len(), "{last} never was");
+    let last = *found.last().unwrap();
+    // The last write may have been committed without being acknowledged.
+    assert!(last <= acknowledged.len(), "write {last} was never issued");
     assert!(last > 2 * KEYS, "{output}");
     let expected: Vec<_> = (last + 1 - KEYS..=last).collect();
     assert_eq!(
         found, expected,
-        "all writes up to the last one, and no other"
+        "the restored writes must be a prefix of the history"
     );
     if let Some(first_lost) = acknowledged.get(last + 1) {
         let lost = killed.saturating_duration_since(*first_lost);
-        assert!(lost < LOSS_MAX, "{lost:?} are lost");
+        assert!(lost < LOSS_MAX, "lost {lost:?} of writes");
     }
 }
 
-/// The backup of a member that wrote 40 keys, was started again, compacted, and wrote more; with the hashes of the
-/// revisions 30 and of the last one, and a moment in between at which 41 was the last.
+/// Creates a backup from a member that writes 40 keys, restarts, compacts, and writes 50 more.
+///
+/// Returns the stopped member, the hash at revision 30, the last revision with its hash, and a time
+/// at which the revision was 41.
 async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), String) {
     let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
     member.start();
     member.wait_for_log(SNAPSHOT_UPLOADED);
     for number in 0..40 {
-        put(&member, number).await.expect("it serves");
+        put(&member, number).await.unwrap();
     }
     let middle = hash(&member, 30).await;
     assert!(member.terminate().success());
@@ -213,13 +218,13 @@ async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), 
         revision: 35,
         physical: true,
     };
-    kv.compact(compaction).await.expect("it serves");
+    kv.compact(compaction).await.unwrap();
     let mut lease = member.lease().await;
     let grant = pb::LeaseGrantRequest { ttl: 5000, id: 77 };
-    lease.lease_grant(grant).await.expect("it serves");
+    lease.lease_grant(grant).await.unwrap();
     let mut last = 0;
     for number in 40..90 {
-        last = put(&member, number).await.expect("it serves");
+        last = put(&member, number).await.unwrap();
     }
     let end = hash(&member, last).await;
     assert!(member.terminate().success());
@@ -233,7 +238,7 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
     assert_eq!(
         objects(target, "image-").len(),
         1,
-        "the backup went on after the restart"
+        "the backup continues after a restart without a new snapshot"
     );
     let here = Path::new(".");
     let verified = run_ok(here, &["backup", "verify", &target.address, "--all"]);
@@ -271,10 +276,11 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
     assert_eq!(hash(&member, last).await, end);
     let mut lease = member.lease().await;
     let leases = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
-    assert_eq!(leases.expect("it serves").into_inner().leases[0].id, 77);
-    // It has the ids of the lost one, and its log begins anew: that must not be taken for the old log.
+    assert_eq!(leases.unwrap().into_inner().leases[0].id, 77);
+    // The restored member has the same IDs as before but a new Raft log, which must not be mistaken
+    // for a continuation of the old one.
     member.wait_for_log(SNAPSHOT_UPLOADED);
-    let after = put(&member, 90).await.expect("it serves");
+    let after = put(&member, 90).await.unwrap();
     assert!(member.terminate().success());
     let output = restore(target, &member, &[]);
     assert!(
@@ -312,41 +318,35 @@ async fn corrupt_or_missing_objects_fail_the_restore_cleanly() {
         assert!(!data.exists(), "{output}");
         output
     };
-    let name = |path: &Path| {
-        path.file_name()
-            .expect("a file")
-            .to_str()
-            .expect("UTF-8")
-            .to_owned()
-    };
+    let name = |path: &Path| path.file_name().unwrap().to_str().unwrap().to_owned();
     let segments = objects(target, "log-");
     assert!(segments.len() >= 2, "{segments:?}");
 
-    let original = std::fs::read(&segments[0]).expect("it is there");
-    std::fs::write(&segments[0], &original[..original.len() / 2]).expect("room");
+    let original = std::fs::read(&segments[0]).unwrap();
+    std::fs::write(&segments[0], &original[..original.len() / 2]).unwrap();
     let output = restore_error(&[]);
     assert!(
         output.contains(&name(&segments[0])) && output.contains("is damaged"),
         "{output}"
     );
-    std::fs::remove_file(&segments[0]).expect("it is there");
+    std::fs::remove_file(&segments[0]).unwrap();
     let output = restore_error(&[]);
     assert!(
         output.contains("is missing, so the later entries cannot be applied"),
         "{output}"
     );
-    std::fs::write(&segments[0], &original).expect("room");
+    std::fs::write(&segments[0], &original).unwrap();
     assert!(restore_error(&["--revision", "1000"]).contains("which ends at revision"));
     let snapshot = &objects(target, "image-")[0];
-    let mut content = std::fs::read(snapshot).expect("it is there");
+    let mut content = std::fs::read(snapshot).unwrap();
     content[5000] ^= 1;
-    std::fs::write(snapshot, content).expect("room");
+    std::fs::write(snapshot, content).unwrap();
     let output = restore_error(&[]);
     assert!(
         output.contains(&name(snapshot)) && output.contains("is damaged"),
         "{output}"
     );
-    let empty = TempDir::new().expect("a directory");
+    let empty = TempDir::new().unwrap();
     let output = run_failing(here, &["backup", "list", path_str(empty.path())], 1);
     assert!(output.contains("no backups found in"), "{output}");
 }
@@ -359,7 +359,7 @@ async fn new_leader_continues_the_backup() {
     let first = leader(&members).await;
     members[first].wait_for_log(SNAPSHOT_UPLOADED);
     for number in 0..KEYS {
-        put(&members[first], number).await.expect("it leads");
+        put(&members[first], number).await.unwrap();
     }
     until("the log follows", || !objects(target, "log-").is_empty()).await;
     members[first].kill();
@@ -382,8 +382,8 @@ async fn new_leader_continues_the_backup() {
         .await
         .status(pb::StatusRequest {})
         .await;
-    let status = status.expect("it serves").into_inner();
-    let new_leader = usize::from(status.header.expect("a header").member_id != status.leader);
+    let status = status.unwrap().into_inner();
+    let new_leader = usize::from(status.header.unwrap().member_id != status.leader);
     members[new_leader].wait_for_log("resumed continuous backup");
     let end = format!(r#""toRevision":{last}"#);
     let list = ["backup", "list", &target.address, "-w", "json"];
@@ -396,21 +396,25 @@ async fn new_leader_continues_the_backup() {
         verified.contains(&format!("revision {last} ")),
         "{verified}"
     );
-    assert_eq!(objects(target, "image-").len(), 1, "one log, one image");
+    assert_eq!(
+        objects(target, "image-").len(),
+        1,
+        "the new leader needs no new snapshot"
+    );
 }
 
 #[tokio::test]
 async fn unwritable_target_is_logged_and_does_not_block_writes() {
     let target = &TestTarget::new();
     let _ = std::fs::remove_dir(&target.root);
-    std::fs::write(&target.root, "a file is no folder").expect("room");
+    std::fs::write(&target.root, "a file is no folder").unwrap();
     let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
     member.start();
     member.wait_for_log("cannot write to the backup target; retrying");
     for number in 0..KEYS {
-        put(&member, number).await.expect("it serves");
+        put(&member, number).await.unwrap();
     }
-    std::fs::remove_file(&target.root).expect("it is there");
+    std::fs::remove_file(&target.root).unwrap();
     member.wait_for_log(SNAPSHOT_UPLOADED);
     member.wait_for_log("backup uploads are succeeding again");
     assert!(member.terminate().success());

@@ -1,4 +1,4 @@
-//! Where values lie, and that every answer stays the same.
+//! Tests that offloading frees memory and old files without changing any read result.
 
 mod slow_readers;
 
@@ -29,7 +29,8 @@ fn log() -> wal::Options {
     }
 }
 
-/// A store with its files, and a second one that has all in memory.
+/// A store with its WAL and offloader, plus an in-memory oracle store that receives the same
+/// writes.
 struct Member {
     disk: TestDisk,
     wal: Wal<TestDisk>,
@@ -65,7 +66,7 @@ impl Member {
         (0..len).map(|_| self.random.below(256) as u8).collect()
     }
 
-    /// Every second one is in a transaction inside another.
+    /// Logs and applies a put. Every other put is wrapped in a nested transaction.
     fn put(&mut self, key: &str, value: &[u8]) {
         self.index += 1;
         let put = pb::PutRequest {
@@ -117,7 +118,7 @@ impl Member {
         }
     }
 
-    /// Until packer and lender have no more to do.
+    /// Runs the compressor and the offloader until both are idle.
     fn run_until_idle(&mut self) {
         let mut compressor = self.store.view().compressor();
         while compressor.step() {}
@@ -139,11 +140,11 @@ impl Member {
         assert!(all(&self.store) == all(&self.oracle));
     }
 
-    /// Changes a bit of this value in a file.
+    /// Flips one bit in the copy of `value` in the file at `path`.
     fn corrupt(&self, path: &str, value: &[u8]) {
         let mut bytes = self.disk.bytes(path);
         let at = bytes.windows(value.len()).position(|it| it == value);
-        bytes[at.expect("it is there") + value.len() / 2] ^= 1;
+        bytes[at.unwrap() + value.len() / 2] ^= 1;
         self.disk.put(path, &bytes);
     }
 }
@@ -203,7 +204,7 @@ fn rows_moved_by_compaction_do_not_pin_old_files() {
     }
     member.run_until_idle();
     member.checkpoint();
-    // In the middle of the walk.
+    // Compact in the middle of the scan that moves values to the checkpoint.
     member.offloader.poll();
     (0..4).for_each(|_| assert!(member.offloader.step()));
     member.compact();
@@ -245,7 +246,7 @@ fn corrupt_copies_are_never_used() {
     member.run_until_idle();
     member.assert_matches_oracle();
 
-    // One of them is in memory, the other is lent.
+    // At this point `first` is on the heap and `second` is backed by a segment.
     member.checkpoint();
     member.corrupt(DATABASE, &first);
     member.corrupt(DATABASE, &second);
@@ -254,7 +255,7 @@ fn corrupt_copies_are_never_used() {
     assert_eq!(
         member.offloader.files.mapped_count(),
         2,
-        "its segment stays"
+        "the segment that backs `second` stays mapped"
     );
 }
 
@@ -262,7 +263,7 @@ fn corrupt_copies_are_never_used() {
 fn checksum_collision_does_not_swap_values() {
     let mut member = Member::new();
     let one = member.random_bytes(VALUE_BYTES);
-    // The polynomial itself changes no checksum.
+    // XORing in the CRC polynomial leaves the checksum unchanged.
     let mut other = one.clone();
     for (byte, bits) in other.iter_mut().zip([0xf1, 0x76, 0xec, 0x05, 0x01]) {
         *byte ^= bits;

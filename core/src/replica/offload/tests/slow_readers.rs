@@ -1,11 +1,11 @@
-//! Responses that stay open across checkpoints must not keep the replaced files.
+//! Tests that responses which stay open across checkpoints do not pin the replaced files.
 
 use super::*;
 use crate::mvcc::{Listing, StreamedListing};
 
 const KEYS: usize = 40;
 
-/// A client in the middle of a list of all keys.
+/// A client that is partway through a streamed range of all keys.
 struct Reader {
     stream: StreamedListing,
     received: Vec<u8>,
@@ -34,7 +34,7 @@ impl Reader {
     fn read_row(&mut self) {
         let until = self.received.len() + 1;
         let read = |rows: &mut Listing| rows.write(&mut self.received, until);
-        self.stream.with_rows(read).expect("it is not canceled");
+        self.stream.with_rows(read).unwrap();
     }
 
     fn assert_complete(mut self) {

@@ -1,6 +1,8 @@
-//! What a member tells of itself: its calls, and the pages `/version`, `/metrics` and `/debug/vars`.
+//! Collects a member's version and configuration from its RPCs and the HTTP endpoints `/version`,
+//! `/metrics` and `/debug/vars`.
 //!
-//! Flags are known from the last one alone, which has the command line. Variables and configuration files stay unseen.
+//! Flags come from the command line in `/debug/vars`. Settings in environment variables or
+//! configuration files are not visible.
 
 use std::collections::BTreeMap;
 
@@ -10,25 +12,26 @@ use serde::Deserialize;
 
 use super::super::diagnosis::MemberState;
 
-/// What is known of a member that answers.
+/// The information collected from a reachable member.
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     pub(super) status: pb::StatusResponse,
-    /// Whether it is Quorate: `/version` names the etcd that it equals.
+    /// Whether the member runs Quorate. This is detected from its metrics, because Quorate's
+    /// `/version` reports an etcd version.
     pub(super) is_quorate: bool,
-    /// The version that the cluster has agreed on.
+    /// The cluster version that the members have negotiated.
     pub(super) cluster_version: Option<String>,
-    /// Feature gates that are on.
+    /// Names of the enabled feature gates.
     pub(super) features: Vec<String>,
-    /// At which size writes are refused.
+    /// The storage quota, above which writes are rejected; 0 if unknown.
     pub(super) quota_bytes: i64,
-    /// Keys with their present values.
+    /// Number of keys at the current revision.
     pub(super) keys: Option<u64>,
-    /// Program and arguments, if the member shows them.
+    /// The binary and its arguments, if `/debug/vars` reports them.
     pub(super) command_line: Option<Vec<String>>,
-    /// The member's own view of the membership: each id, and whether it is a learner.
+    /// The member's own view of the membership: a map from member ID to whether it is a learner.
     pub(super) membership: Option<BTreeMap<u64, bool>>,
-    /// The revision of its auth store.
+    /// The revision of the member's auth store.
     pub(super) auth_revision: Option<u64>,
     /// The top-level keys and directories of its v2 store; `None` if it does not serve the v2 API.
     pub(super) v2_keys: Option<Vec<String>>,
@@ -58,7 +61,8 @@ struct DebugVars {
 }
 
 impl Facts {
-    /// Reads the other pages of a member that has answered.
+    /// Fetches the remaining HTTP endpoints and the member list from a member whose status is
+    /// known.
     pub(super) async fn fetch(client: &Client, state: &MemberState) -> Self {
         let (versions, variables, v2_root, list) = tokio::join!(
             client.http_get("/version"),
@@ -80,7 +84,8 @@ impl Facts {
         }
     }
 
-    /// A page that is not what it should be is one that is not there.
+    /// Extracts the facts from the status, the metrics and the bodies of `/version` and
+    /// `/debug/vars`. A malformed body is treated as missing.
     pub(super) fn parse(state: &MemberState, versions: &str, variables: &str) -> Self {
         let versions: Option<Versions> = serde_json::from_str(versions).ok();
         let variables: Option<DebugVars> = serde_json::from_str(variables).ok();
@@ -106,25 +111,26 @@ impl Facts {
         }
     }
 
-    /// Major and minor of the member's version.
+    /// Returns the major and minor version of the member's server.
     pub(super) fn version(&self) -> Option<(u64, u64)> {
         major_minor(&self.status.version)
     }
 }
 
-/// The keys in a response of the v2 API; `None` for anything else.
+/// Returns the top-level keys in a v2 API response, or `None` if `body` is not such a response.
 pub(super) fn v2_keys(body: &str) -> Option<Vec<String>> {
     let V2Response { node } = serde_json::from_str(body).ok()?;
     Some(node.nodes.into_iter().map(|node| node.key).collect())
 }
 
-/// `3.7.4` is (3, 7).
+/// Parses the major and minor version: `3.7.4` yields `(3, 7)`.
 pub(super) fn major_minor(version: &str) -> Option<(u64, u64)> {
     let mut parts = version.split('.').map(str::parse);
     Some((parts.next()?.ok()?, parts.next()?.ok()?))
 }
 
-/// The feature of a line `etcd_server_feature_enabled{name="A",stage="ALPHA"} 1`, which etcd has since 3.6.
+/// Returns the feature name from a metrics line such as
+/// `etcd_server_feature_enabled{name="A",stage="ALPHA"} 1`. etcd exports this metric since 3.6.
 fn enabled_feature(line: &str) -> Option<String> {
     let labels = line
         .strip_prefix("etcd_server_feature_enabled{")?

@@ -1,6 +1,7 @@
-//! etcd's flags on a command line: which of them Quorate refuses or ignores, and which must not be given again.
+//! Classifies the flags on a member's command line: flags that Quorate rejects, flags that it
+//! ignores, and flags to drop when the member restarts.
 
-/// Flags that Quorate accepts without effect, as `docs/reference/compatibility.md` has them.
+/// Flags that Quorate accepts but ignores, as listed in `docs/reference/compatibility.md`.
 const IGNORED: [&str; 16] = [
     "snapshot-count",
     "max-snapshots",
@@ -16,13 +17,14 @@ const IGNORED: [&str; 16] = [
     "compaction-sleep-interval",
     "downgrade-check-time",
     "snapshot-catchup-entries",
-    // Former names.
+    // Names used by older etcd versions.
     "experimental-snapshot-catch-up-entries",
     "experimental-snapshot-catchup-entries",
 ];
 
-/// Flags that the other server does not know: of founders by etcd's former discovery, and Quorate's own. And one that would
-/// make a member leave its cluster at every start.
+/// Flags to drop when a member restarts with the other server: etcd's legacy discovery flags and
+/// Quorate's own flags, which the other server does not know, and `force-new-cluster`, which would
+/// make the member leave its cluster at every start.
 const DROPPED_ON_RESTART: [&str; 9] = [
     "discovery",
     "discovery-proxy",
@@ -35,16 +37,17 @@ const DROPPED_ON_RESTART: [&str; 9] = [
     "replace-members-after",
 ];
 
-/// A flag as it stands on a command line.
+/// A flag parsed from a command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Flag<'a> {
     name: &'a str,
     value: Option<&'a str>,
-    /// How many arguments it takes.
+    /// Number of arguments that the flag occupies: 2 for `--name value`, otherwise 1.
     length: usize,
 }
 
-/// What `arguments` begin with, if that is a flag.
+/// Parses the flag at the start of `arguments`, or returns `None` if the first argument is not a
+/// flag.
 fn parse_first(arguments: &[String]) -> Option<Flag<'_>> {
     let flag = arguments.first()?.strip_prefix('-')?;
     let flag = flag.strip_prefix('-').unwrap_or(flag);
@@ -64,7 +67,7 @@ fn parse_first(arguments: &[String]) -> Option<Flag<'_>> {
     })
 }
 
-/// The flags with the arguments that they are written as.
+/// Parses all flags, and pairs each with the raw arguments that it occupies.
 fn parse_all(mut arguments: &[String]) -> Vec<(Flag<'_>, &[String])> {
     let mut flags = Vec::new();
     while let Some((_, rest)) = arguments.split_first() {
@@ -79,7 +82,7 @@ fn parse_all(mut arguments: &[String]) -> Vec<(Flag<'_>, &[String])> {
     flags
 }
 
-/// Of these arguments those that a member may be started with again, and the names of the others.
+/// Returns the arguments to keep when the member restarts, and the names of the dropped flags.
 pub(super) fn for_restart(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
     let (mut kept, mut dropped) = (Vec::new(), Vec::new());
     for (parsed, raw) in parse_all(arguments) {
@@ -92,7 +95,7 @@ pub(super) fn for_restart(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
     (kept, dropped)
 }
 
-/// The flags that Quorate ignores.
+/// Returns the flags in `arguments` that Quorate ignores.
 pub(super) fn ignored(arguments: &[String]) -> Vec<&str> {
     let names = parse_all(arguments)
         .into_iter()
@@ -102,7 +105,8 @@ pub(super) fn ignored(arguments: &[String]) -> Vec<&str> {
         .collect()
 }
 
-/// The flags that Quorate refuses, since they ask for etcd's v2 API or its proxy, which etcd 3.6 has not either.
+/// Returns the flags that Quorate rejects because they enable the v2 API or v2 proxy, which etcd
+/// 3.6 also lacks.
 pub(super) fn rejected(arguments: &[String]) -> Vec<&str> {
     let is_rejected = |parsed: &Flag<'_>| match (parsed.name, parsed.value) {
         ("enable-v2", value) => {
@@ -133,9 +137,9 @@ mod tests {
     #[test]
     fn ignored_flags_match_the_documentation() {
         let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
-        let docs = std::fs::read_to_string(docs).expect("the page is there");
-        let (_, table) = docs.split_once("<!-- flags -->").expect("a table");
-        let (table, _) = table.split_once("<!-- end -->").expect("its end");
+        let docs = std::fs::read_to_string(docs).unwrap();
+        let (_, table) = docs.split_once("<!-- flags -->").unwrap();
+        let (table, _) = table.split_once("<!-- end -->").unwrap();
         let names = table.split("`--").skip(1);
         let names: BTreeSet<_> = names.filter_map(|text| text.split('`').next()).collect();
         let ours = IGNORED

@@ -1,11 +1,13 @@
-//! `check migration`: what a running etcd cluster is, what keeps it from moving to Quorate, and the steps there and back.
+//! The `check migration` command: inspects a running etcd cluster, reports anything that blocks a
+//! migration to Quorate, and prints the migration and rollback steps.
 //!
 //! ```text
-//!   members, their calls and pages ─► facts ─► obstacles, each with its remedy
-//!                                       └────► steps there, steps back ─► text or JSON
+//!   RPCs and HTTP endpoints ─► facts ─┬─► obstacles and their remedies ──┬─► text or JSON
+//!                                     └─► migration and rollback steps ──┘
 //! ```
 //!
-//! It only asks. The members move in place, one after the other, while the others serve clients.
+//! The command is read-only. The plan is a rolling, in-place replacement: members restart one at a
+//! time while the others serve clients.
 
 mod facts;
 mod flags;
@@ -28,25 +30,26 @@ use facts::Facts;
 use obstacles::Obstacle;
 use plan::{Planner, Step};
 
-/// A member of the cluster, and what it has answered.
+/// A cluster member and the information collected from it.
 #[derive(Debug)]
 struct InspectedMember {
     id: u64,
-    /// Empty until it has started.
+    /// The member's name, which is empty until the member has started.
     name: String,
     endpoint: String,
     facts: Result<Facts, ()>,
-    /// What is wrong with it, in the words of `check health`.
+    /// The problems that `check health` would report for this member.
     findings: Vec<Finding>,
 }
 
-/// All that is printed.
+/// The complete output of the command. In JSON, `there` lists the migration steps and `back` the
+/// rollback steps.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// Nothing is in the way.
+    /// Whether no obstacle blocks the migration.
     ready: bool,
     cluster_version: Option<String>,
-    /// Whether users have to log in; `None` if no member says it.
+    /// Whether authentication is enabled, or `None` if the query failed.
     auth: Option<bool>,
     members: Vec<MemberSummary>,
     obstacles: Vec<Obstacle>,
@@ -56,7 +59,7 @@ struct Report {
     back: Vec<Step>,
 }
 
-/// A member as it is shown.
+/// One member's entry in the report.
 #[derive(Debug, Serialize)]
 struct MemberSummary {
     name: String,
@@ -83,7 +86,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let auth = auth.ok().map(|status| status.enabled);
     let report = Report::new(&inspected, auth, &context.connection_flags());
     if session.printer.format == Format::Json {
-        let text = serde_json::to_string(&report).expect("it is plain data");
+        let text = serde_json::to_string(&report).expect("the report is serializable as JSON");
         print(&format!("{text}\n"))?;
     } else {
         print(&text::render(&report))?;
@@ -99,7 +102,8 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
     let fetched = health::fetch_state(member).await;
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {
-            // How far it is behind matters only when another one stops, and each step waits for that.
+            // Pass a commit index of 0 to skip the lag check. Lag matters only when another member
+            // stops, and each step of the plan first waits for a health check.
             let findings = diagnosis::diagnose_member(state, 0, now);
             (Ok(Facts::fetch(client, state).await), findings)
         }
@@ -158,7 +162,7 @@ impl InspectedMember {
         self.facts.as_ref().is_ok_and(|facts| facts.is_quorate)
     }
 
-    /// What it is called, or its id until it has a name.
+    /// Returns the member's name, or its hexadecimal ID if it has no name yet.
     fn display_name(&self) -> String {
         if self.name.is_empty() {
             format!("{:x}", self.id)

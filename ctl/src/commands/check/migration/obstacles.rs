@@ -1,4 +1,4 @@
-//! What is in the way of a move, and what is good to know before it.
+//! Finds the conditions that block a migration to Quorate, and advisory notes that do not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,24 +9,26 @@ use super::InspectedMember;
 use super::facts::major_minor;
 use super::flags;
 
-/// All data are in memory; with more than this, snapshots and starts take too long.
+/// Largest data size that does not block a migration. Quorate keeps its data in memory, and above
+/// this size snapshots and startup take too long.
 const DATA_BYTES_MAX: i64 = 8 << 30;
 
-/// The minor versions of etcd 3 whose members and data Quorate takes over.
+/// The etcd 3 minor versions whose members Quorate can replace in place.
 const SUPPORTED_MINORS: std::ops::RangeInclusive<u64> = 5..=7;
 
-/// Something in the way, or good to know.
+/// A migration blocker or an advisory note. `what` describes the problem.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Obstacle {
-    /// The members that it is about; none if it is about the cluster.
+    /// Names of the affected members; empty if the obstacle concerns the whole cluster.
     pub(super) members: Vec<String>,
     pub(super) what: String,
     pub(super) remedy: String,
-    /// Whether the move must wait for the remedy.
+    /// Whether the remedy must be applied before migrating.
     pub(super) blocks: bool,
 }
 
-/// Notes that are the same for several members are told once.
+/// Groups identical obstacles, so that each is reported once. Maps `(is advisory, problem, remedy)`
+/// to the affected members.
 #[derive(Debug, Default)]
 struct Notes(BTreeMap<(bool, String, String), Vec<String>>);
 
@@ -38,7 +40,7 @@ impl Notes {
         problem: impl Into<String>,
         remedy: &str,
     ) {
-        // What blocks comes first.
+        // Negate `blocks` so that blockers sort first.
         let key = (!blocks, problem.into(), remedy.to_owned());
         self.0.entry(key).or_default().push(member.display_name());
     }
@@ -49,7 +51,7 @@ impl Notes {
     }
 }
 
-/// All that is found in what the members say.
+/// Returns all obstacles of the members and of the cluster, blockers first.
 pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
     let mut notes = Notes::default();
     for member in members {
@@ -198,7 +200,8 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
         let downgrade = facts.status.downgrade_info.as_ref()?;
         downgrade.enabled.then(|| downgrade.target_version.clone())
     });
-    // Members on their way back to etcd go through one.
+    // A rollback to etcd includes a downgrade, so a downgrade blocks only while some etcd member is
+    // not at its target version.
     if let Some(target) = target
         && versions
             .iter()

@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use super::InspectedMember;
 use super::facts::Facts;
 
-/// Enough top-level v2 keys to recognize their owner.
+/// Maximum number of top-level v2 keys to list, which is enough to identify the application that
+/// owns them.
 const V2_KEYS_SHOWN: usize = 20;
 
-/// One sentence per prediction; none if no member runs etcd 3.5 or older.
+/// Returns one message per prediction, or an empty list if no member runs etcd 3.5 or older.
 pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
     let known = members.iter().filter_map(|it| it.facts.as_ref().ok());
     let old: Vec<_> = known
@@ -32,7 +33,7 @@ pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
 }
 
 fn membership(members: &[InspectedMember]) -> String {
-    // A member that does not respond has a role only in the lists of the others.
+    // The role of an unreachable member is known only from another member's member list.
     let known = members.iter().filter_map(|it| it.facts.as_ref().ok());
     let listed = known.filter_map(|it| it.membership.as_ref()).next();
     let role = |it: &InspectedMember| {

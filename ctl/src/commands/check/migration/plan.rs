@@ -1,6 +1,8 @@
-//! The steps from etcd to Quorate and back: one member after the other is stopped and started in its place, on its data.
+//! Plans the rolling migration from etcd to Quorate, and the rollback. Each member in turn is
+//! stopped and restarted with the other server on the same data directory.
 //!
-//! Each server hands over leadership when it is told to stop, so that no step has to look for the leader.
+//! Both servers transfer leadership on graceful shutdown, so the plan needs no step to find or move
+//! the leader.
 
 use serde::Serialize;
 
@@ -8,12 +10,12 @@ use super::InspectedMember;
 use super::flags;
 use crate::cobra::NAME;
 
-/// The version of etcd that Quorate equals, to which members can go back as they are.
+/// The etcd version that Quorate is compatible with. Rolling back to it needs no downgrade.
 const COMPATIBLE_VERSION: (u64, u64) = (3, 7);
 
-/// To older ones the cluster's version goes down first, one minor version at a time: the first of these steps is made
-/// with Quorate, the next with the etcd that was reached. Each has the program, the version and what tells that all
-/// members have it on their disks.
+/// The downgrades needed to roll back to an older etcd, one minor version at a time. The first is
+/// enabled on Quorate, and the second on etcd 3.6. `expected_output` appears in `endpoint status`
+/// once a member has persisted the target version.
 const DOWNGRADES: [Downgrade; 2] = [
     Downgrade {
         minor: 6,
@@ -37,21 +39,21 @@ struct Downgrade {
     expected_output: &'static str,
 }
 
-/// One thing to do.
+/// One step of a migration or rollback plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Step {
-    /// On whose machine; empty if it does not matter.
+    /// The member on whose machine the step runs; empty if it can run anywhere.
     pub(super) member: String,
     #[serde(rename = "do")]
     pub(super) act: Action,
-    /// Program and arguments.
+    /// The binary and its arguments.
     pub(super) command: Vec<String>,
-    /// What the output must have for each member before the next step.
+    /// Text that the command's output must contain for every member before the next step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) shows: Option<&'static str>,
 }
 
-/// How a step is done.
+/// The kind of action that a step requires from the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Action {
@@ -59,18 +61,18 @@ pub(super) enum Action {
     Run,
     /// Repeat the command until it succeeds.
     Await,
-    /// Stop the member as its service does, by SIGTERM.
+    /// Stop the member's service with SIGTERM.
     Stop,
-    /// Have the member's service run this command.
+    /// Start the member's service with this command.
     Start,
 }
 
-/// Makes steps.
+/// Builds the migration and rollback steps for a cluster.
 #[derive(Debug)]
 pub(super) struct Planner<'a> {
-    /// Members in the order in which they move: learners, followers, the leader.
+    /// Members in restart order: learners, then followers, then the leader.
     order: Vec<&'a InspectedMember>,
-    /// Flags by which commands reach the servers.
+    /// TLS and user flags to include in each `quoratectl` command.
     connection_flags: &'a [String],
 }
 
@@ -84,7 +86,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// From etcd to Quorate; empty if all members have moved.
+    /// Returns the steps that migrate the cluster to Quorate; empty if every member already runs
+    /// it.
     pub(super) fn migration(&self) -> Vec<Step> {
         let pending = self.order.iter().filter(|member| !member.is_quorate());
         let steps = pending.flat_map(|member| self.replace(member, "quorate"));
@@ -96,7 +99,8 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// From Quorate to etcd, as if all members had moved.
+    /// Returns the steps that roll the cluster back to etcd, assuming that every member runs
+    /// Quorate.
     pub(super) fn rollback(&self) -> Vec<Step> {
         let mut steps = self.back_up("before-etcd.db");
         let (_, origin) = self.original_version();
@@ -118,7 +122,8 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// The version that the cluster came from, as far as it can still be seen.
+    /// Returns the lowest version among the members that still run etcd, or `COMPATIBLE_VERSION` if
+    /// there are none.
     pub(super) fn original_version(&self) -> (u64, u64) {
         let known = self
             .order
@@ -139,8 +144,9 @@ impl<'a> Planner<'a> {
         vec![Step::new("", Action::Run, save)]
     }
 
-    /// Takes the cluster's version down, so that an older etcd can join. It is refused until the version has come up to
-    /// that of the members.
+    /// Returns the steps that lower the cluster version so that an older etcd can join.
+    /// `downgrade enable` is retried, because it fails until the cluster version has caught up with
+    /// the members' version.
     fn downgrade_steps(&self, downgrade: &Downgrade) -> Vec<Step> {
         let all = self.all_endpoints();
         let enable = self.ctl_command(&all, &["downgrade", "enable", downgrade.target]);
@@ -180,13 +186,14 @@ impl<'a> Planner<'a> {
         ]
     }
 
-    /// Whether all members have the same data.
+    /// Returns a step that prints each voter's KV hash, to verify that their data is identical.
     fn compare_hashes(&self) -> Step {
         let hashes = self.ctl_command(&self.all_endpoints(), &["endpoint", "hashkv"]);
         Step::new("", Action::Run, hashes)
     }
 
-    /// Learners reject every request of the plan except `endpoint status`.
+    /// Returns the voting members. Learners reject every request in the plan except
+    /// `endpoint status`.
     fn voters(&self) -> impl Iterator<Item = &&'a InspectedMember> {
         self.order.iter().filter(|member| !member.is_learner())
     }
@@ -207,7 +214,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// The program that a member runs as long as it has not moved, if it shows that.
+/// Returns the path of a member's etcd binary, if the member still runs etcd and reports its
+/// command line.
 fn etcd_binary(member: &InspectedMember) -> Option<&str> {
     let facts = member.facts.as_ref().ok()?;
     let line = facts.command_line.as_deref()?;
@@ -226,7 +234,7 @@ impl Step {
         }
     }
 
-    /// The command as a shell takes it.
+    /// Returns the command as a shell-quoted line.
     pub(super) fn shell_command(&self) -> String {
         let words = self.command.iter().map(|word| shell_quote(word));
         words.collect::<Vec<_>>().join(" ")

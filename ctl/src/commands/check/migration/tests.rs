@@ -1,4 +1,4 @@
-//! What is printed for clusters of all kinds.
+//! Tests of the migration report for clusters of various versions and states.
 
 use expect_test::{Expect, expect};
 use quorate_proto::etcdserverpb as pb;
@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::*;
 use crate::commands::check::diagnosis::MemberState;
 
-/// A member that answers; the first one leads.
+/// Builds a reachable etcd member of a cluster whose leader is member 1.
 fn member(id: u64, version: &str, flags: &str) -> InspectedMember {
     let state = MemberState {
         status: pb::StatusResponse {
@@ -53,7 +53,7 @@ fn quorate(mut member: InspectedMember) -> InspectedMember {
     member
 }
 
-/// What blocks a move, a line each.
+/// Asserts that the report's blockers, one per line, match `expected`.
 fn assert_blockers(members: &[InspectedMember], expected: Expect) {
     let report = Report::new(members, None, &[]);
     let blocking = report.obstacles.iter().filter(|obstacle| obstacle.blocks);
@@ -163,7 +163,7 @@ fn blockers_are_reported() {
     );
     let mut unhealthy = cluster("3.7.4");
     for member in &mut unhealthy {
-        let facts = member.facts.as_mut().expect("it answers");
+        let facts = member.facts.as_mut().unwrap();
         facts.status.leader = 0;
         facts.status.errors = vec!["memberID:1 alarm:NOSPACE ".to_owned()];
         facts.status.db_size_in_use = 20 << 30;
@@ -191,7 +191,7 @@ fn blockers_are_reported() {
 fn advisory_notes_do_not_block() {
     let mut members = cluster("3.5.36");
     members.truncate(2);
-    let facts = members[1].facts.as_mut().expect("it answers");
+    let facts = members[1].facts.as_mut().unwrap();
     facts.status.is_learner = true;
     facts.command_line = None;
     members[0] = member(1, "3.5.36", "--snapshot-count 5 --force-new-cluster");
@@ -229,7 +229,7 @@ fn migrated_members_are_skipped() {
         .iter()
         .find(|step| step.act == plan::Action::Start);
     assert_eq!(
-        back.expect("there is a way back").shell_command(),
+        back.unwrap().shell_command(),
         "etcd --name m2 --data-dir=/var/lib/etcd"
     );
 }

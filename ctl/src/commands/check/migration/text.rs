@@ -1,4 +1,4 @@
-//! The report for people.
+//! Renders the migration report as human-readable text.
 
 use std::fmt::Write as _;
 
@@ -33,7 +33,7 @@ pub(super) fn render(report: &Report) -> String {
         text += "\nExpected outcome:\n";
     }
     for prediction in &report.outcome {
-        // Member names and v2 keys come from the cluster.
+        // Member names and v2 keys are untrusted, so replace control characters.
         text += &format!("  {}\n", prediction.replace(char::is_control, "?"));
     }
     let when = if report.ready {
@@ -94,7 +94,8 @@ fn member_line(member: &MemberSummary) -> String {
     line + "\n"
 }
 
-/// Numbered; what belongs to the exchange of one member has one number.
+/// Renders the steps as a numbered list. The stop, start and health check of one member share a
+/// number.
 fn steps(steps: &[Step], current_server: &str) -> String {
     let mut text = String::new();
     let mut number = 0;

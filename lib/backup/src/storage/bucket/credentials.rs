@@ -15,10 +15,11 @@ use crate::storage::http::{Failure, HttpClient, Request, xml_text};
 /// Credentials are refreshed this long before they expire, or at half of a shorter lifetime.
 const REFRESH_MARGIN: SignedDuration = SignedDuration::from_mins(5);
 
-/// How long a refresh may delay a request that the current credentials could sign.
+/// The timeout for refreshing credentials that are still valid. It limits how long the refresh can
+/// delay a request.
 const EARLY_REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause after such a refresh has failed.
+/// The delay before retrying a failed refresh of credentials that are still valid.
 const EARLY_REFRESH_PAUSE: SignedDuration = SignedDuration::from_secs(30);
 
 #[derive(Debug)]
@@ -35,7 +36,8 @@ pub(super) struct WebIdentity {
     pub(super) token_file: PathBuf,
     pub(super) role_arn: String,
     pub(super) session_name: String,
-    /// Locked during a refresh, so that concurrent requests share one.
+    /// The cached credentials. The lock is held during a refresh, so concurrent requests share one
+    /// STS call.
     pub(super) session: Mutex<Option<Session>>,
 }
 
@@ -47,7 +49,7 @@ pub(super) struct Session {
 }
 
 impl Provider {
-    /// The credentials to sign a request with at `now`.
+    /// Returns credentials that are valid at `now`, refreshing them if necessary.
     pub(super) async fn get(&self, now: Timestamp) -> Result<Credentials, Failure> {
         match self {
             Self::Static(credentials) => Ok(credentials.clone()),
@@ -87,12 +89,12 @@ impl WebIdentity {
     }
 
     async fn assume_role(&self, now: Timestamp) -> Result<Session, Failure> {
-        // Read for every call, because the kubelet rotates the token.
+        // Read the token file on every call, because the kubelet rotates the token.
         let file = format!("AWS_WEB_IDENTITY_TOKEN_FILE {}", self.token_file.display());
         let token = std::fs::read_to_string(&self.token_file);
         let token = token.map_err(|error| Failure::permanent(error).context(&file))?;
         if token.trim().is_empty() {
-            // It may be in the middle of being rewritten.
+            // The token file may be empty because it is being rewritten.
             return Err(Failure::transient(format!("{file} is empty")));
         }
         let form = form_urlencoded::Serializer::new(String::new())

@@ -7,17 +7,18 @@ use hyper::body::Incoming;
 use super::{Bucket, Retries, signed};
 use crate::storage::http::{Failure, next_chunk};
 
-/// Returns each byte of an object exactly once, in order.
+/// A resumable download that yields each byte of an object exactly once, in order.
 pub(super) struct Download<'a> {
     bucket: &'a Bucket,
     key: &'a str,
     /// The number of bytes returned so far.
     offset: u64,
-    /// Identifies the version of the object that those bytes came from.
+    /// The ETag of the object version being read, used to detect a change between attempts.
     etag: Option<HeaderValue>,
-    /// Cleared if the server rejects the range, as it does when no bytes were missing.
+    /// Whether to resume with a `Range` header. Cleared if the server rejects the range, which
+    /// happens when all bytes have already been received.
     use_range: bool,
-    /// The current response, and the offset of its next byte.
+    /// The body of the current response, and the object offset of its next byte.
     response: Option<(Incoming, u64)>,
 }
 
@@ -33,8 +34,8 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// The next bytes, or `None` at the end. Progress resets the retry budget, so a large object
-    /// survives any number of interruptions.
+    /// Returns the next chunk, or `None` at the end of the object. Each chunk resets the retry
+    /// budget, so a large download survives any number of interruptions.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let mut retries = Retries::new(self.bucket);
         loop {
@@ -52,7 +53,8 @@ impl<'a> Download<'a> {
         };
         while let Some(mut chunk) = next_chunk(&mut body).await? {
             position += chunk.len() as u64;
-            // A server that ignores `Range` sends the start again.
+            // Skip bytes that were already returned: a server that ignores `Range` resends the
+            // object from the start.
             if position > self.offset {
                 chunk.advance(chunk.len() - (position - self.offset) as usize);
                 self.offset = position;

@@ -41,7 +41,7 @@ pub(super) struct Bucket(Arc<Inner>);
 struct Inner {
     address: Address,
     credentials: Provider,
-    /// Before each object's path; empty, or with a slash at its end.
+    /// The key prefix of every object. Either empty or ending in a slash.
     prefix: String,
     http: HttpClient,
     retry: RetryPolicy,
@@ -55,7 +55,8 @@ struct Retries<'a> {
 }
 
 impl Bucket {
-    /// Reads `BUCKET/PREFIX`, and the environment through `variable`.
+    /// Creates a client from a `BUCKET/PREFIX` address. `variable` looks up an environment
+    /// variable.
     pub(super) fn new(
         address: &str,
         variable: impl Fn(&str) -> Option<String>,
@@ -65,7 +66,8 @@ impl Bucket {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// All objects below `prefix`, by their paths from the place on.
+    /// Returns the path, relative to the target's root, and the size of every object under
+    /// `prefix`.
     pub(super) async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
         let key_prefix = self.key(prefix);
         let mut objects = Vec::new();
@@ -114,12 +116,13 @@ impl Bucket {
         Ok(())
     }
 
-    /// Uses DeleteObject, which needs no checksum, unlike the bulk DeleteObjects.
+    /// Deletes an object with S3's `DeleteObject`, which needs no checksum, unlike the bulk
+    /// `DeleteObjects`.
     pub(super) async fn remove(&self, path: &str) -> Result<(), BackupTargetError> {
         let key = self.key(path);
         let delete = || self.call(|s3, keys| signed(&s3.delete_object(Some(keys), &key)));
         match self.retry(delete).await {
-            // Some servers report a missing object, for example to the retry of a successful delete.
+            // Some servers return `NoSuchKey`, for example when a successful delete is retried.
             Err(failure) if failure.code != "NoSuchKey" => Err(self.error("remove", &key, failure)),
             _ => Ok(()),
         }
@@ -139,7 +142,8 @@ impl Bucket {
             signed(&action)
         });
         let (_, page) = response.await?;
-        // The parser accepts a document without its closing tag, and would return fewer objects.
+        // The XML parser accepts a document without its closing tag, so a truncated listing would
+        // silently omit objects.
         if !page.contains("ListBucketResult>") {
             return Err(Failure::from_invalid_document(
                 &page,
@@ -165,7 +169,8 @@ impl Bucket {
         }
     }
 
-    /// Makes one attempt. Each is signed again, because signatures and credentials expire.
+    /// Signs and sends a request once. Every retry is signed again, because signatures and
+    /// credentials expire.
     async fn call(
         &self,
         sign: impl FnOnce(&Address, &Credentials) -> Request,
@@ -224,7 +229,8 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Sleeps until the next attempt is due, or returns the failure if there will be none.
+    /// Sleeps until the next attempt is due, or returns `failure` if it is permanent or the retries
+    /// are exhausted.
     async fn back_off(&mut self, mut failure: Failure) -> Result<(), Failure> {
         self.client.credentials.on_failure(&mut failure).await;
         if !failure.is_transient {
@@ -241,7 +247,7 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// The presigned request for an action, without a body.
+/// Builds the presigned request for an S3 action, without a body.
 fn signed<'a, A: S3Action<'a>>(action: &A) -> Request {
     Request {
         method: match A::METHOD {

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryPolicy {
-    /// Includes the first attempt.
+    /// The maximum number of attempts, including the first.
     pub(super) attempts_max: u32,
     pub(super) backoff_first: Duration,
     pub(super) backoff_max: Duration,
-    /// No attempt starts later than this after the first. It bounds attempts that time out.
+    /// The deadline for starting a retry, measured from the first attempt. It limits the total time
+    /// when attempts time out.
     pub(super) elapsed_max: Duration,
 }
 
 impl Default for RetryPolicy {
-    /// Waits 8 to 16 seconds in total: longer than a burst of throttling, and short enough to
-    /// report a wrong endpoint promptly.
+    /// Returns a policy that backs off for 8 to 16 seconds in total: long enough to outlast a burst
+    /// of throttling, and short enough to report a wrong endpoint promptly.
     fn default() -> Self {
         Self {
             attempts_max: 9,
@@ -28,9 +29,9 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// The delay before the next attempt after `failures` transient failures, or `None` to give up.
-    /// `jitter` is uniform in `0.0..=1.0`. It varies only half of the delay, so that the attempts
-    /// always span a minimum time.
+    /// Returns the delay before the next attempt after `failures` transient failures, or `None` to
+    /// give up. `jitter` must be uniform in `0.0..=1.0`. Only half of the delay is randomized, so
+    /// the attempts always span a minimum time.
     pub(super) fn backoff(
         &self,
         failures: u32,

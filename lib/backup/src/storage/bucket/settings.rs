@@ -12,7 +12,7 @@ use crate::storage::http::{HttpClient, Proxy};
 pub(super) struct Environment<'a>(pub(super) &'a dyn Fn(&str) -> Option<String>);
 
 impl Environment<'_> {
-    /// The endpoint, region and addressing style of a bucket.
+    /// Returns the endpoint, region and addressing style for `bucket`.
     pub(super) fn address(&self, bucket: &str) -> Result<Address, String> {
         let custom = self.endpoint("AWS_ENDPOINT_URL_S3")?;
         // Custom servers rarely have a host name for each bucket, and AWS's wildcard certificate
@@ -95,7 +95,7 @@ impl Environment<'_> {
         Ok(policy)
     }
 
-    /// The custom endpoint of one service, or else that of all services.
+    /// Returns the custom endpoint in `service_variable`, falling back to `AWS_ENDPOINT_URL`.
     fn endpoint(&self, service_variable: &str) -> Result<Option<Url>, String> {
         let text = self.first(&[service_variable, "AWS_ENDPOINT_URL"]);
         text.map(|text| parse_endpoint(&text)).transpose()
@@ -118,7 +118,7 @@ impl Environment<'_> {
         value.ok_or_else(|| format!("the environment variable {name} is not set"))
     }
 
-    /// The first of these variables that is set and not blank.
+    /// Returns the value of the first variable in `names` that is set and not blank.
     fn first(&self, names: &[&str]) -> Option<String> {
         let values = names.iter().filter_map(|name| (self.0)(name));
         values

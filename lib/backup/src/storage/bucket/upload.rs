@@ -17,10 +17,10 @@ use super::{Bucket, signed};
 use crate::storage::BackupTargetError;
 use crate::storage::http::{Failure, Request};
 
-/// The smallest part, and so the memory that an upload needs. S3's minimum is 5 MiB.
+/// The minimum part size. An upload buffers one part in memory. S3's own minimum is 5 MiB.
 const PART_BYTES_MIN: usize = 16 << 20;
 
-/// S3's limit is 10,000.
+/// The number of parts to aim for in a very large object. S3 allows at most 10,000.
 const PARTS_MAX: u64 = 9_000;
 
 /// An upload in progress.
@@ -30,9 +30,10 @@ pub(in crate::storage) struct BucketUpload {
     key: String,
     part: Vec<u8>,
     pub(super) part_bytes: usize,
-    /// `None` while the object may still fit in one part.
+    /// The state of the multipart upload. `None` while the object may still fit in one part.
     multipart: Option<Multipart>,
-    /// Set once a part is lost, so that the object cannot be completed without it.
+    /// The error from a failed part. Once it is set, every call fails, so the object cannot be
+    /// completed with a part missing.
     error: Option<BackupTargetError>,
 }
 
@@ -99,14 +100,15 @@ impl BucketUpload {
         bucket.retry(put).await.map(drop)
     }
 
-    /// Uploads what was written since the last part.
+    /// Uploads the buffered bytes as the next part, starting the multipart upload if necessary.
     async fn send_part(&mut self) -> Result<(), Failure> {
         let (bucket, key) = (&self.bucket, &self.key);
         let multipart = match &mut self.multipart {
             Some(multipart) => multipart,
             none => none.insert(bucket.retry(|| Multipart::create(bucket, key)).await?),
         };
-        let number = u16::try_from(multipart.etags.len() + 1).expect("parts grow with the object");
+        let number = u16::try_from(multipart.etags.len() + 1)
+            .expect("the part size keeps the part count below the limit");
         let payload = Payload::new(std::mem::take(&mut self.part));
         let id = &multipart.id;
         let put =
@@ -128,7 +130,8 @@ impl BucketUpload {
         Ok(())
     }
 
-    /// Tries once to abort before returning the error, because the process may exit right after.
+    /// Records the failure and tries once to abort the multipart upload. The abort is awaited
+    /// because the process may exit as soon as the error is returned.
     async fn fail(&mut self, failure: Failure) -> BackupTargetError {
         if let Some(multipart) = &self.multipart
             && multipart.abort(&self.bucket, &self.key).await.is_ok()
@@ -141,8 +144,8 @@ impl BucketUpload {
 }
 
 impl Drop for BucketUpload {
-    /// Aborts in the background: the parts of an incomplete upload are billed. A lifecycle rule of
-    /// the bucket has to remove those that a killed process leaves.
+    /// Aborts an unfinished multipart upload in the background, because S3 bills for its parts.
+    /// Parts left by a killed process must be removed by a bucket lifecycle rule.
     fn drop(&mut self) {
         let runtime = tokio::runtime::Handle::try_current();
         let (Some(multipart), Ok(runtime)) = (self.multipart.take(), runtime) else {
@@ -155,7 +158,7 @@ impl Drop for BucketUpload {
     }
 }
 
-/// Each method makes one attempt.
+/// The S3 calls of a multipart upload. Each method makes one attempt; the caller retries.
 impl Multipart {
     async fn create(bucket: &Bucket, key: &str) -> Result<Self, Failure> {
         let create = bucket.call(|s3, keys| signed(&s3.create_multipart_upload(Some(keys), key)));
@@ -184,8 +187,8 @@ impl Multipart {
         let Err(failure) = result else {
             return Ok(());
         };
-        // If only a response was lost, the upload is gone and the object exists. A key is never
-        // reused for other content, so an object of the right size is this one.
+        // If only the response was lost, the upload has completed and the object exists. A key is
+        // never reused for different content, so an object of the expected size proves success.
         if failure.is_transient || failure.code == "NoSuchUpload" {
             let page = bucket.list_page(key, None).await?;
             let mut objects = page.contents.iter();

@@ -29,7 +29,7 @@ const PERMANENT_CODES: [&str; 6] = [
     "NoSuchUpload",
 ];
 
-/// Why one attempt failed.
+/// The error from one attempt at an HTTP request.
 #[derive(Clone, Debug)]
 pub(in crate::storage) struct Failure {
     pub(in crate::storage) is_transient: bool,
@@ -54,8 +54,8 @@ impl Failure {
         }
     }
 
-    /// An error response. CompleteMultipartUpload sends its status before it knows the outcome, so
-    /// that status can be 200.
+    /// Classifies an error response. The status can be 200, because `CompleteMultipartUpload` sends
+    /// its status before it knows the outcome.
     pub(in crate::storage) fn from_response(status: StatusCode, body: &str) -> Self {
         let code = xml_text(body, "Code").unwrap_or_default();
         let is_transient = match status.as_u16() {
@@ -75,7 +75,7 @@ impl Failure {
         }
     }
 
-    /// A successful response whose body is not the expected XML document.
+    /// Classifies a successful response whose body is not the expected XML document.
     pub(in crate::storage) fn from_invalid_document(body: &str, problem: impl Display) -> Self {
         if body.contains("<Error") {
             Self::from_response(StatusCode::OK, body)
@@ -86,14 +86,14 @@ impl Failure {
         }
     }
 
-    /// Prefixes the message with what was being done.
+    /// Prefixes the error message with `context`.
     pub(in crate::storage) fn context(mut self, context: impl Display) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
     }
 }
 
-/// The text of the first element called `name`.
+/// Returns the unescaped text of the first XML element called `name`.
 pub(in crate::storage) fn xml_text(document: &str, name: &str) -> Option<String> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;

@@ -25,16 +25,18 @@ pub(super) use self::proxy::Proxy;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Covers the handshakes, sending the request (up to one part of a snapshot) and the response head.
+/// The timeout for the handshakes, sending the request (up to one part of a snapshot) and receiving
+/// the response headers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest wait for the next bytes of a response body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Error documents are a few hundred bytes; a proxy's error page may be larger.
+/// The size limit for an error response body. S3 errors are a few hundred bytes, but a proxy's
+/// error page may be larger.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
-/// The client for one endpoint.
+/// An HTTP/1.1 client for one S3 or STS endpoint.
 #[derive(Debug)]
 pub(super) struct HttpClient {
     tls: ClientTls,
@@ -48,7 +50,7 @@ pub(super) struct Request {
     pub(super) body: Bytes,
 }
 
-/// TCP, TLS, or either of them through a proxy's tunnel.
+/// A TCP or TLS connection, either direct or through a proxy's tunnel.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
@@ -59,7 +61,7 @@ impl HttpClient {
         Self { tls, proxy }
     }
 
-    /// Returns the headers and the text of a successful response.
+    /// Sends a request, and returns the headers and body text of a successful response.
     pub(super) async fn call(&self, request: Request) -> Result<(HeaderMap, String), Failure> {
         let (head, mut body) = self.send(request).await?.into_parts();
         let mut whole = Vec::new();
@@ -69,7 +71,7 @@ impl HttpClient {
         Ok((head.headers, String::from_utf8_lossy(&whole).into_owned()))
     }
 
-    /// Returns a successful response, whose body is read with [`next_chunk`].
+    /// Sends a request, and returns a successful response. Read its body with [`next_chunk`].
     pub(super) async fn send(&self, request: Request) -> Result<Response<Incoming>, Failure> {
         let server = host_and_port(&request.url);
         let response = timeout(RESPONSE_TIMEOUT, self.exchange(request)).await;
@@ -114,7 +116,7 @@ impl HttpClient {
         let server = host_and_port(url);
         let connecting = async {
             let stream = TcpStream::connect(&server).await?;
-            // Requests are written whole.
+            // Requests are written whole, so Nagle's algorithm is not needed.
             stream.set_nodelay(true)?;
             Ok(stream)
         };
@@ -134,7 +136,8 @@ impl HttpClient {
     ) -> Result<Box<dyn Stream>, Failure> {
         let host = url.host_str().unwrap_or_default();
         let stream = self.tls.connect(host, stream).await.map_err(|error| {
-            // These kinds mean a rejected certificate or a server that does not speak TLS.
+            // These error kinds indicate a rejected certificate or a server without TLS, which a
+            // retry cannot fix.
             let failure = match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
                     Failure::permanent(error)
@@ -147,7 +150,7 @@ impl HttpClient {
     }
 }
 
-/// The next bytes of a response body, or `None` at its end.
+/// Returns the next chunk of a response body, or `None` at its end.
 pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Failure> {
     loop {
         let frame = timeout(IDLE_TIMEOUT, body.frame()).await;

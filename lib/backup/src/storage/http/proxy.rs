@@ -7,14 +7,14 @@ use url::{Host, Url};
 /// An HTTP proxy.
 #[derive(Debug)]
 pub(in crate::storage) struct Proxy {
-    /// Without credentials, so that it can appear in errors.
+    /// The proxy's URL, with credentials removed so that it can appear in error messages.
     pub(super) url: Url,
     pub(super) authorization: Option<HeaderValue>,
 }
 
 impl Proxy {
-    /// The proxy for `endpoint`, or `None` for a direct connection. `variable` returns the first of
-    /// the named environment variables that is set.
+    /// Returns the proxy for `endpoint`, or `None` for a direct connection. `variable` returns the
+    /// first of the named environment variables that is set.
     pub(in crate::storage) fn for_endpoint(
         endpoint: &Url,
         variable: impl Fn(&[&str]) -> Option<String>,
@@ -50,7 +50,7 @@ impl Proxy {
         Ok(Some(proxy))
     }
 
-    /// Separates the address from the credentials.
+    /// Splits a proxy URL into its address and its `Proxy-Authorization` header.
     fn new(url: &Url) -> Option<Self> {
         let matcher = Matcher::builder().all(url.as_str()).build();
         let found = matcher.intercept(&http::Uri::from_static("http://any/"))?;
@@ -93,7 +93,7 @@ mod tests {
             let value = |name: &&str| variables.iter().find(|(known, _)| known == name);
             names.iter().find_map(value).map(|(_, it)| (*it).to_owned())
         };
-        let proxy = Proxy::for_endpoint(&endpoint.parse().expect("a URL"), variable)?;
+        let proxy = Proxy::for_endpoint(&endpoint.parse().unwrap(), variable)?;
         Ok(proxy.map(|proxy| proxy.url.to_string()))
     }
 

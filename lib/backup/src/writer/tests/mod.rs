@@ -1,4 +1,5 @@
-//! The state machine against an in-memory target: one test per known fault, and random ones.
+//! Tests of the backup writer against an in-memory target: one test per known fault, plus a
+//! randomized property test.
 
 mod property;
 mod world;
@@ -12,7 +13,7 @@ use crate::{Moment, RestoreError, RestorePoint};
 
 const FOREVER: Duration = Duration::MAX;
 
-/// A cluster whose first full backup is stored.
+/// Returns a simulation with one cluster that has uploaded its first full snapshot.
 fn world_with_backup(retention: Duration) -> World {
     let mut world = World::new(1, retention);
     world.run(5);
@@ -72,7 +73,7 @@ fn short_restore_drill_does_not_shadow_an_idle_cluster() {
     let drilled = write_every_second(&mut world, drill, 4);
     world.destroy(drill);
     world.run(6);
-    assert!(world.clusters[0].writer().expect("a leader").has_conflict());
+    assert!(world.clusters[0].writer().unwrap().has_conflict());
     for _ in 0..20 {
         assert_eq!(world.restored(RestorePoint::Newest), Ok(state));
         assert!(
@@ -82,7 +83,7 @@ fn short_restore_drill_does_not_shadow_an_idle_cluster() {
         );
         world.run(5);
     }
-    assert!(!world.clusters[0].writer().expect("a leader").has_conflict());
+    assert!(!world.clusters[0].writer().unwrap().has_conflict());
 }
 
 #[test]
@@ -95,11 +96,11 @@ fn clone_outliving_the_original_keeps_its_backup_and_makes_restore_ambiguous() {
     world.destroy(0);
     write_every_second(&mut world, clone, 100);
     let Err(RestoreError::Rivals(_, original)) = world.restored(RestorePoint::Newest) else {
-        panic!("either cluster could be meant");
+        panic!("the restore must be rejected as ambiguous");
     };
     let restored = world.restore(&world.inventory(), RestorePoint::Newest, Some(&original));
     assert_eq!(restored.map(|it| it.0), Ok(state));
-    let writer = world.clusters[clone].writer().expect("a leader");
+    let writer = world.clusters[clone].writer().unwrap();
     assert!(writer.has_conflict());
 
     let directory = format!("/{original}/");
@@ -252,7 +253,7 @@ fn a_target_that_hangs_is_reported_on_an_idle_cluster() {
     let mut world = world_with_backup(FOREVER);
     world.clusters[0].members[0].delayed_until = i64::MAX;
     world.run(15);
-    let writer = world.clusters[0].writer().expect("a leader");
+    let writer = world.clusters[0].writer().unwrap();
     assert!(writer.behind_since().is_some());
 }
 

@@ -1,6 +1,7 @@
-//! The backup's guarantee under random faults: a restore gives what was acknowledged, or fails.
+//! Property test with random fault injection: a restore either returns the acknowledged state or
+//! fails.
 //!
-//! `BACKUP_SEEDS=FIRST..END` runs other seeds.
+//! Set `BACKUP_SEEDS=FIRST..END` to run other seeds.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,22 +15,23 @@ use crate::{Moment, RestoreError, RestorePoint};
 const RETENTION: Duration = Duration::from_secs(60);
 const FAULTY_SECONDS: i64 = 180;
 
-/// Longer than any fault, plus the time that a leader needs to repair the backup.
+/// The fault-free time at the end of a run. It covers the longest fault plus the time that a leader
+/// needs to repair the backup.
 const QUIET_SECONDS: i64 = 110;
 
-/// Rare cases: retention by a deposed leader, overlapping segments, and copies that continue a
-/// timeline which the original has left or shares.
+/// Seeds that reach rare cases: retention by a deposed leader, overlapping segments, and clones
+/// that continue a timeline that the original cluster has left or still writes.
 const REGRESSION_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
 
 struct Run {
     world: World,
-    /// The cluster that the operator cares about. It outlives all others.
+    /// The index of the production cluster, which outlives all of its clones.
     production: usize,
     has_clones: bool,
     has_deletions: bool,
-    /// The largest error of a clock, in milliseconds.
+    /// The maximum clock skew, in milliseconds.
     skew_max: i64,
-    /// States that a leader has reported as backed up, and when.
+    /// The states that a leader has reported as backed up, each with the time of the last report.
     reported_durable: Vec<(State, i64)>,
     event_counts: BTreeMap<&'static str, u32>,
 }
@@ -99,7 +101,8 @@ impl Run {
                     let state = world.clusters[cluster].state_at(applied);
                     world.add_restored(state, Duration::from_secs(1))
                 };
-                // A copy shares a timeline with its original at first, and so its retention.
+                // A copied cluster initially shares a timeline with its original, so it must also
+                // share the retention period.
                 let is_drill = world.clusters[cluster].retention != RETENTION;
                 if world.random.one_in(3) && !is_drill {
                     world.clusters[clone].retention = RETENTION;
@@ -132,14 +135,18 @@ impl Run {
         }
     }
 
-    /// No timeline mixes logs, and retention keeps what was promised.
+    /// Checks that no timeline mixes entries from different Raft logs, and that a state reported as
+    /// backed up stays restorable within the retention period.
     fn check_timelines(&mut self) {
         let (world, inventory) = (&self.world, self.world.inventory());
         let names = || inventory.timelines().iter().map(|it| Some(it.name()));
         for name in names() {
             if let Ok((state, _)) = world.restore(&inventory, RestorePoint::Newest, name) {
                 let mut clusters = world.clusters.iter();
-                assert!(clusters.any(|it| it.had_state(state)), "{name:?} is mixed");
+                assert!(
+                    clusters.any(|it| it.had_state(state)),
+                    "timeline {name:?} mixes entries from different logs"
+                );
             }
         }
         let oldest = world.now - RETENTION.as_millis() as i64 + 2 * self.skew_max;
@@ -153,7 +160,8 @@ impl Run {
         }
     }
 
-    /// With a single cluster, every restore without `--timeline` is exact.
+    /// Checks that every restore without `--timeline` returns the expected state. Valid only while
+    /// there is a single cluster.
     fn check_restores(&mut self) {
         let time = self.world.now - self.world.random.below(70_000) as i64;
         let (world, inventory) = (&self.world, self.world.inventory());
@@ -221,7 +229,8 @@ impl Run {
         self.check_recovery();
     }
 
-    /// Once the faults have ended, the latest state is restorable, or a conflict is reported.
+    /// Checks that after the faults end, either the latest state is restorable or a conflict is
+    /// reported.
     fn check_recovery(&mut self) {
         let (world, production) = (&mut self.world, self.production);
         let clones = (0..world.clusters.len()).filter(|it| *it != production);
@@ -229,7 +238,7 @@ impl Run {
         world.is_flaky = false;
         world.run(QUIET_SECONDS);
         let cluster = &world.clusters[production];
-        let writer = cluster.writer().expect("there is a leader");
+        let writer = cluster.writer().unwrap();
         assert_eq!(writer.behind_since(), None);
         let is_undisturbed = !self.has_clones && !self.has_deletions && self.skew_max == 0;
         let is_missing = |it: &&Notice| matches!(it, Notice::Lost(why) if why.contains("missing"));
@@ -261,12 +270,12 @@ impl Run {
 #[test]
 fn a_restore_gives_what_was_acknowledged_or_fails() {
     let chosen = std::env::var("BACKUP_SEEDS").ok();
-    let (first, end) = chosen.as_deref().map_or(("0", "100"), |it| {
-        it.split_once("..").expect("BACKUP_SEEDS=FIRST..END")
-    });
+    let (first, end) = chosen
+        .as_deref()
+        .map_or(("0", "100"), |it| it.split_once("..").unwrap());
     let mut seen = BTreeMap::<_, u32>::new();
     let mut failed = Vec::new();
-    let seeds = first.parse::<u64>().expect("a seed")..end.parse().expect("a seed");
+    let seeds = first.parse::<u64>().unwrap()..end.parse().unwrap();
     for seed in seeds.chain(REGRESSION_SEEDS.into_iter().filter(|_| chosen.is_none())) {
         let mut run = Run::new(seed);
         if catch_unwind(AssertUnwindSafe(|| run.run())).is_err() {

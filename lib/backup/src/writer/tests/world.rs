@@ -1,5 +1,5 @@
-//! Clusters that share an in-memory target, in simulated time. Raft is reduced to its outcome: one
-//! committed log per cluster, which members apply unless they are down or cut off.
+//! A deterministic simulation of clusters that share an in-memory backup target. Raft is modeled as
+//! one committed log per cluster, which members apply unless they are down or partitioned.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(super) const CLUSTER: u64 = 7;
 pub(super) const TICK_MS: i64 = 100;
 pub(super) const IMAGE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// `SplitMix64`.
+/// A `SplitMix64` pseudorandom number generator.
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
@@ -74,14 +74,15 @@ pub(super) struct Member {
     pub(super) writer: Option<Writer>,
     pub(super) applied: u64,
     leader_term: Option<u64>,
-    /// The WAL has no entries up to this index.
+    /// The highest Raft index that has been purged from the WAL.
     pub(super) purged: u64,
     pub(super) skew: i64,
     pub(super) down_until: i64,
     pub(super) paused_until: i64,
-    /// Until then it neither applies entries nor learns that it was deposed.
+    /// The end of a network partition, during which the member neither applies entries nor learns
+    /// that it was deposed.
     pub(super) partitioned_until: i64,
-    /// Its requests to the target take effect no earlier than this.
+    /// The earliest time at which the member's requests to the backup target take effect.
     pub(super) delayed_until: i64,
     running: Vec<(Lane, Action, i64)>,
     finished: Vec<(Lane, Result<Outcome, String>)>,
@@ -138,7 +139,7 @@ impl Member {
 }
 
 impl World {
-    /// Cluster 0, with three members and one write.
+    /// Creates a simulation with cluster 0, which has three members and one committed write.
     pub(super) fn new(seed: u64, retention: Duration) -> Self {
         let mut world = Self {
             random: Random(seed),
@@ -154,12 +155,14 @@ impl World {
         world
     }
 
-    /// A cluster with the same id, whose log starts again at index 1.
+    /// Adds a cluster restored from `base`, with the same cluster ID and a log that restarts at
+    /// index 1. Returns its index in `clusters`.
     pub(super) fn add_restored(&mut self, base: State, retention: Duration) -> usize {
         self.add(base, Vec::new(), retention)
     }
 
-    /// A cluster with the same id and a prefix of another's log, as `--force-new-cluster` makes.
+    /// Adds a clone with the same cluster ID and the original's log up to `index`, as
+    /// `--force-new-cluster` would create. Returns its index in `clusters`.
     pub(super) fn add_copy(&mut self, original: usize, index: u64) -> usize {
         let original = &self.clusters[original];
         let log = original.log[..index as usize].to_vec();
@@ -223,7 +226,7 @@ impl World {
     pub(super) fn tick(&mut self) {
         let now = self.now;
         for (action, _) in self.in_flight_after_crash.extract_if(.., |it| it.1 <= now) {
-            execute_on_target(&mut self.objects, action).expect("writes succeed");
+            execute_on_target(&mut self.objects, action).unwrap();
         }
         for cluster in 0..self.clusters.len() {
             let it = &mut self.clusters[cluster];
@@ -325,7 +328,7 @@ impl World {
         let hash = self.objects[&recipe.image.path][..].try_into();
         let mut state = State {
             revision: recipe.image.revision,
-            hash: u64::from_le_bytes(hash.expect("an image is a hash")),
+            hash: u64::from_le_bytes(hash.unwrap()),
         };
         let is_reached = |state: State| target == RestorePoint::Revision(state.revision);
         for object in &recipe.segments {
@@ -370,7 +373,10 @@ fn execute(
         }
         Action::TakeImage => {
             let state = cluster.state_at(member.applied);
-            assert!(member.pinned.replace(state).is_none(), "an image leaked");
+            assert!(
+                member.pinned.replace(state).is_none(),
+                "the previous pinned snapshot was never released"
+            );
             Outcome::Taken {
                 index: member.applied,
                 revision: state.revision,
@@ -378,7 +384,7 @@ fn execute(
             }
         }
         Action::UploadImage(path) => {
-            let state = member.pinned.take().expect("an image was taken");
+            let state = member.pinned.take().unwrap();
             objects.insert(path, Bytes::copy_from_slice(&state.hash.to_le_bytes()));
             Outcome::Uploaded(8)
         }

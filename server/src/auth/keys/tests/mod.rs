@@ -1,4 +1,4 @@
-//! Keys as openssl writes them.
+//! Tests of JWT key loading, with keys in the formats that OpenSSL writes.
 
 mod pem;
 
@@ -6,7 +6,7 @@ use super::*;
 use pem::*;
 
 fn load(method: &str, public: Option<&str>, private: Option<&str>) -> Result<Keys, KeyError> {
-    let method = Method::from_name(method).expect("it is known");
+    let method = Method::from_name(method).unwrap();
     Keys::load(
         method,
         public.map(str::as_bytes),
@@ -32,7 +32,7 @@ fn public_key_verifies_signatures_of_its_private_key() {
         assert!(both.is_ok(), "{method}: {both:?}");
         let verifying =
             load(method, Some(public), None).unwrap_or_else(|error| panic!("{method}: {error}"));
-        let signature = signing.sign(b"text").expect("it signs");
+        let signature = signing.sign(b"text").unwrap();
         for keys in [&signing, &verifying] {
             assert!(keys.verify(b"text", &signature), "{method}");
             assert!(!keys.verify(b"other", &signature), "{method}");
@@ -41,7 +41,8 @@ fn public_key_verifies_signatures_of_its_private_key() {
     }
 }
 
-/// A shared secret is what its file holds, to the byte: etcd takes the mark for a part of it.
+/// An HMAC secret is the exact contents of its file, so etcd treats a byte order mark as part of
+/// the secret.
 #[test]
 fn byte_order_mark_is_ignored_in_pem_but_kept_in_hmac_secret() {
     let with_bom = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
@@ -51,15 +52,14 @@ fn byte_order_mark_is_ignored_in_pem_but_kept_in_hmac_secret() {
         Some(&with_bom(P256_PKCS8)),
     );
     assert!(keys.is_ok(), "{keys:?}");
-    let plain = load("HS256", None, Some("secret")).expect("it is one");
-    let with_bom = load("HS256", None, Some(&with_bom("secret"))).expect("it is one");
+    let plain = load("HS256", None, Some("secret")).unwrap();
+    let with_bom = load("HS256", None, Some(&with_bom("secret"))).unwrap();
     assert_ne!(plain.sign(b"text"), with_bom.sign(b"text"));
 }
 
 #[test]
 fn mismatched_keys_are_rejected() {
-    let error =
-        |method, public, private| load(method, public, private).expect_err("no").to_string();
+    let error = |method, public, private| load(method, public, private).unwrap_err().to_string();
     let mismatch = "auth: public and private keys don't match";
     assert_eq!(
         error("ES256", Some(P256_OTHER_PUBLIC), Some(P256_SEC1)),
@@ -88,7 +88,7 @@ fn mismatched_keys_are_rejected() {
 
 #[test]
 fn debug_output_omits_the_secret() {
-    let keys = load("HS256", None, Some("a secret")).expect("a secret");
+    let keys = load("HS256", None, Some("a secret")).unwrap();
     assert_eq!(
         format!("{keys:?}"),
         "Keys { method: HS256, signs: true, .. }"
@@ -103,13 +103,16 @@ fn certificate_is_accepted_as_public_key() {
     ] {
         let both = load(method, Some(public), Some(private));
         assert!(both.is_ok(), "{method}: {both:?}");
-        let verifying = load(method, Some(public), None).expect("the key is found");
-        let signature = both.expect("seen above").sign(b"text").expect("it signs");
+        let verifying = load(method, Some(public), None).unwrap();
+        let signature = both.unwrap().sign(b"text").unwrap();
         assert!(verifying.verify(b"text", &signature), "{method}");
     }
     let corrupted = &RSA_CERTIFICATE.replace("MII", "MIA");
     assert!(load("RS256", Some(corrupted), None).is_err());
     assert!(load("EdDSA", Some(P256_CERTIFICATE), None).is_err());
     let other = load("RS256", Some(P256_CERTIFICATE), Some(RSA_PKCS8));
-    assert!(other.is_err(), "a key of another kind");
+    assert!(
+        other.is_err(),
+        "an ECDSA certificate must not match an RSA key"
+    );
 }

@@ -1,4 +1,4 @@
-//! Keys made for these tests alone.
+//! PEM keys and certificates that were generated for these tests and are used nowhere else.
 
 pub(super) const RSA_PKCS1: &str = "\
 -----BEGIN RSA PRIVATE KEY-----

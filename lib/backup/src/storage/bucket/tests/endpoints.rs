@@ -1,4 +1,4 @@
-//! Endpoints, addressing styles and proxies.
+//! Tests of S3 endpoint selection, addressing styles and HTTP proxies.
 
 use quorate_net::tls::{ServerTls, TlsInfo};
 
@@ -113,7 +113,8 @@ async fn no_proxy_bypasses_the_proxy() {
     assert!(proxy.state().requests.is_empty());
 }
 
-/// A bucket at `https://localhost:1`, behind a proxy whose tunnels end at a certificate for `host`.
+/// Returns a bucket at `https://localhost:1` behind a mock proxy. Inside the proxy's CONNECT
+/// tunnels, the mock presents a TLS certificate for `host`.
 async fn tunneled(host: &str) -> (Mock, Bucket, Authority) {
     let (mock, ca) = (Mock::start().await, Authority::new());
     ca.issue("s3", "s3", &[host]);
@@ -122,7 +123,7 @@ async fn tunneled(host: &str) -> (Mock, Bucket, Authority) {
         key_file: ca.path("s3.key"),
         ..TlsInfo::default()
     });
-    mock.state().tls = Some(tls.expect("a valid certificate"));
+    mock.state().tls = Some(tls.unwrap());
     let bucket = open_with_keys(&[
         ("AWS_ENDPOINT_URL", "https://localhost:1"),
         ("AWS_CA_BUNDLE", &ca.certificate()),
@@ -148,7 +149,7 @@ async fn https_requests_are_tunneled_and_only_the_proxy_sees_its_credentials() {
 async fn rejected_proxy_credentials_are_not_retried_or_shown() {
     let (mock, bucket, _ca) = tunneled("localhost").await;
     mock.inject(Connect, Error(407, ""), 1);
-    let problem = bucket.list("").await.expect_err("it is rejected").problem;
+    let problem = bucket.list("").await.unwrap_err().problem;
     assert!(problem.starts_with("proxy 127.0.0.1:"), "{problem}");
     assert!(problem.contains("407") && !problem.contains("word"));
 }
@@ -156,7 +157,7 @@ async fn rejected_proxy_credentials_are_not_retried_or_shown() {
 #[tokio::test]
 async fn the_server_certificate_is_verified_inside_the_tunnel() {
     let (mock, bucket, _ca) = tunneled("127.0.0.1").await;
-    let problem = bucket.list("").await.expect_err("wrong host").problem;
+    let problem = bucket.list("").await.unwrap_err().problem;
     assert!(problem.contains("TLS handshake"), "{problem}");
     assert_eq!(mock.requests(Connect).len(), 1);
     assert!(mock.requests(List).is_empty());

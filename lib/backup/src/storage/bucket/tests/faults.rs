@@ -1,4 +1,4 @@
-//! Retries, checksums and cleanup.
+//! Fault injection tests for the S3 client's retries, checksums and upload cleanup.
 
 use super::mock::Fault::{self, Body, Close, Corrupt, Error, Hang, LoseResponse, Truncate};
 use super::mock::Operation::{self, Abort, Complete, Create, Delete, Get, List, Part, Put};
@@ -97,7 +97,7 @@ async fn permanent_errors_are_not_retried() {
 async fn a_web_page_is_reported_as_a_wrong_endpoint() {
     let (mock, bucket) = start().await;
     mock.inject(List, Body("<!doctype html><HTML>Sign in</HTML>"), 1);
-    let error = bucket.list("").await.expect_err("it is not S3");
+    let error = bucket.list("").await.unwrap_err();
     assert!(error.problem.contains("check the endpoint"), "{error}");
 }
 
@@ -108,7 +108,7 @@ async fn retries_stop_at_the_attempt_limit() {
         let bucket =
             open_with_keys(&[("AWS_ENDPOINT_URL", &mock.url), ("AWS_MAX_ATTEMPTS", limit)]);
         mock.inject(Get, Error(503, "SlowDown"), 100);
-        let error = bucket.read("key").await.expect_err("it keeps failing");
+        let error = bucket.read("key").await.unwrap_err();
         assert!(error.problem.contains("SlowDown"), "{error}");
         assert_eq!(mock.requests(Get).len(), attempts);
     }
@@ -122,7 +122,7 @@ async fn backoff_sleeps_for_the_jittered_delays_of_the_policy() {
     for _ in 0..10 {
         let started = Instant::now();
         let fail = || async { Err::<(), _>(Failure::transient("busy")) };
-        bucket.retry(fail).await.expect_err("it keeps failing");
+        bucket.retry(fail).await.unwrap_err();
         totals.insert(started.elapsed().as_millis());
     }
     assert!(totals.iter().all(|total| (8_150..16_400).contains(total)));
@@ -136,11 +136,7 @@ async fn checksums_catch_corruption_in_objects_and_parts() {
     assert_survives(&setup, Part, Corrupt, 2).await;
 
     let (mock, bucket) = start().await;
-    bucket
-        .start_upload("empty", 0)
-        .finish()
-        .await
-        .expect("it is stored");
+    bucket.start_upload("empty", 0).finish().await.unwrap();
     let request = &mock.requests(Put)[0];
     // The MD5 of no bytes, from RFC 1321.
     assert_eq!(request.headers["content-md5"], "1B2M2Y8AsgTpgAmY7PhCfg==");
@@ -155,13 +151,14 @@ async fn interrupted_downloads_resume_without_repeating_bytes() {
     let content: Vec<u8> = (0..100_000_u32)
         .map(|number| (number % 251) as u8)
         .collect();
-    // With ranges each attempt makes progress, so there can be more than the policy's limit.
+    // With range requests, every attempt makes progress, so the interruptions may exceed the retry
+    // limit.
     for (ignores_range, interruptions) in [(false, 12), (true, 3)] {
         let (mock, bucket) = start().await;
         mock.state().objects.insert("key".into(), content.clone());
         mock.state().ignores_range = ignores_range;
         mock.inject(Get, Truncate, interruptions);
-        assert!(bucket.read("key").await.expect("it resumes") == content);
+        assert!(bucket.read("key").await.unwrap() == content);
         assert_eq!(mock.requests(Get)[1].headers["range"], "bytes=50000-");
     }
 }
@@ -172,7 +169,7 @@ async fn a_download_restarts_if_its_range_is_rejected() {
     mock.state().objects.insert("key".into(), CONTENT.into());
     mock.inject(Get, Truncate, 1);
     mock.inject(Get, Error(416, "InvalidRange"), 1);
-    assert_eq!(bucket.read("key").await.expect("it restarts"), CONTENT);
+    assert_eq!(bucket.read("key").await.unwrap(), CONTENT);
     assert!(!mock.requests(Get)[2].headers.contains_key("range"));
 }
 
@@ -185,7 +182,7 @@ async fn a_download_never_splices_two_versions() {
         mock.state().objects.insert("key".into(), vec![0; 36]);
         Ok::<_, BackupTargetError>(())
     };
-    let error = bucket.fetch("key", replace).await.expect_err("it changed");
+    let error = bucket.fetch("key", replace).await.unwrap_err();
     assert!(error.problem.contains("changed"), "{error}");
 }
 
@@ -215,7 +212,7 @@ async fn a_failed_multipart_upload_is_aborted_before_the_error_returns() {
     ] {
         let (mock, bucket) = start().await;
         mock.inject(operation, fault, times);
-        upload(&bucket, "key", 10).await.expect_err("it fails");
+        upload(&bucket, "key", 10).await.unwrap_err();
         let state = mock.state();
         assert!(state.uploads.is_empty() && state.objects.is_empty());
     }
@@ -226,7 +223,7 @@ async fn an_upload_that_lost_a_part_cannot_be_finished() {
     let (mock, bucket) = start().await;
     mock.inject(Part, Error(403, "AccessDenied"), 1);
     let mut upload = start_upload(&bucket, "key", 10);
-    let error = upload.write(CONTENT.into()).await.expect_err("it fails");
+    let error = upload.write(CONTENT.into()).await.unwrap_err();
     assert_eq!(upload.write(CONTENT.into()).await, Err(error.clone()));
     assert_eq!(upload.finish().await, Err(error));
     assert!(mock.state().objects.is_empty());
@@ -239,7 +236,7 @@ async fn an_upload_canceled_while_it_retries_is_aborted_with_retries() {
     mock.inject(Part, Hang, 1);
     mock.inject(Abort, Error(503, "SlowDown"), 2);
     tokio::select! {
-        result = upload(&bucket, "key", 10) => panic!("it returned {result:?}"),
+        result = upload(&bucket, "key", 10) => panic!("the upload returned {result:?} instead of hanging"),
         () = mock.wait_for(Part, 2) => {}
     }
     mock.wait_for(Abort, 3).await;

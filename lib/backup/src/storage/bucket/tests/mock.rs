@@ -52,10 +52,10 @@ pub(super) enum Fault {
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) operation: Operation,
-    /// As it appears in the request line.
+    /// The request target, exactly as it appears in the HTTP request line.
     pub(super) target: String,
     pub(super) headers: BTreeMap<String, String>,
-    /// The query, or the form for STS.
+    /// The query parameters, or the form fields of an STS request.
     pub(super) parameters: BTreeMap<String, String>,
     key: String,
     body: Vec<u8>,
@@ -72,7 +72,7 @@ pub(super) struct State {
     pub(super) objects: BTreeMap<String, Vec<u8>>,
     /// The parts of incomplete uploads, by upload id and part number.
     pub(super) uploads: BTreeMap<String, BTreeMap<u16, Vec<u8>>>,
-    /// Each applies once, to the next request for its operation.
+    /// The pending faults. Each fault is injected once, into the next request for its operation.
     pub(super) faults: VecDeque<(Operation, Fault)>,
     pub(super) requests: Vec<Request>,
     pub(super) ignores_range: bool,
@@ -90,9 +90,9 @@ pub(super) struct Mock {
 
 impl Mock {
     pub(super) async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mock = Self {
-            url: format!("http://{}", listener.local_addr().expect("it is bound")),
+            url: format!("http://{}", listener.local_addr().unwrap()),
             state: Arc::default(),
             received: Arc::default(),
         };
@@ -106,7 +106,7 @@ impl Mock {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder panics")
+        self.state.lock().unwrap()
     }
 
     pub(super) fn inject(&self, operation: Operation, fault: Fault, times: usize) {
@@ -137,7 +137,7 @@ impl Mock {
         Ok(())
     }
 
-    /// Returns whether the request opened a tunnel.
+    /// Serves one request, and returns whether it opened a CONNECT tunnel.
     async fn serve_request<S>(&self, stream: &mut S) -> io::Result<bool>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -214,7 +214,7 @@ impl State {
             }
             Operation::Part => {
                 let response = Response::ok("").with_etag(&request.body);
-                let number = request.parameters["partNumber"].parse().expect("a number");
+                let number = request.parameters["partNumber"].parse().unwrap();
                 let parts = self.uploads.entry(upload).or_default();
                 parts.insert(number, request.body);
                 response
@@ -261,9 +261,7 @@ impl State {
             let (last, size) = (content.len() - 1, content.len());
             response.status = 206;
             response.headers += &format!("Content-Range: bytes {start}-{last}/{size}\r\n");
-            response
-                .body
-                .drain(..start.parse::<usize>().expect("a number"));
+            response.body.drain(..start.parse::<usize>().unwrap());
         }
         response
     }
@@ -289,20 +287,20 @@ impl Request {
             head.push(stream.read_u8().await?.into());
         }
         let mut words = head.split(' ');
-        let (method, target) = (words.next(), words.next().expect("a request line"));
+        let (method, target) = (words.next(), words.next().unwrap());
         let headers: BTreeMap<_, _> = (head.lines().filter_map(|line| line.split_once(": ")))
             .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
             .collect();
         let length = headers.get("content-length").map(|text| text.parse());
-        let mut body = vec![0; length.unwrap_or(Ok(0)).expect("a number")];
+        let mut body = vec![0; length.unwrap_or(Ok(0)).unwrap()];
         stream.read_exact(&mut body).await?;
 
-        let base = Url::parse("http://mock/").expect("a URL");
-        let url = base.join(target).expect("a request target");
+        let base = Url::parse("http://mock/").unwrap();
+        let url = base.join(target).unwrap();
         let form = url.query().map_or(&body[..], str::as_bytes);
         let parameters: BTreeMap<_, _> = form_urlencoded::parse(form).into_owned().collect();
         let has = |name| parameters.contains_key(name);
-        let operation = match method.expect("a request line") {
+        let operation = match method.unwrap() {
             "CONNECT" => Operation::Connect,
             "GET" if has("list-type") => Operation::List,
             "GET" => Operation::Get,

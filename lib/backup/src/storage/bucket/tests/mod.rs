@@ -1,7 +1,7 @@
 //! Tests of the S3 client. They connect only to [`Mock`], on the loopback interface.
 
 #[path = "../../../../../../server/tests/members/authority.rs"]
-#[expect(dead_code, reason = "the server's tests use more of it")]
+#[expect(dead_code, reason = "some helpers are used only by the server's tests")]
 mod authority;
 mod endpoints;
 mod faults;
@@ -27,12 +27,12 @@ fn open(address: &str, variables: &[(&str, &str)]) -> Result<Bucket, String> {
 }
 
 fn retry_policy(bucket: &mut Bucket) -> &mut RetryPolicy {
-    &mut Arc::get_mut(&mut bucket.0).expect("it is not shared").retry
+    &mut Arc::get_mut(&mut bucket.0).unwrap().retry
 }
 
 /// Opens `bucket` with static keys.
 fn open_with_keys(variables: &[(&str, &str)]) -> Bucket {
-    open("bucket", &[variables, &KEYS].concat()).expect("the settings are valid")
+    open("bucket", &[variables, &KEYS].concat()).unwrap()
 }
 
 async fn start() -> (Mock, Bucket) {

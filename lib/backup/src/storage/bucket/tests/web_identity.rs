@@ -1,4 +1,4 @@
-//! Temporary credentials from STS.
+//! Tests of temporary S3 credentials obtained from STS with a web identity token.
 
 use jiff::SignedDuration;
 use tempfile::NamedTempFile;
@@ -17,14 +17,14 @@ struct Setup {
 
 impl Setup {
     async fn new() -> Self {
-        let token = NamedTempFile::new().expect("a temporary file");
-        std::fs::write(&token, "first+token\n").expect("it is writable");
+        let token = NamedTempFile::new().unwrap();
+        std::fs::write(&token, "first+token\n").unwrap();
         let (s3, sts) = (Mock::start().await, Mock::start().await);
         Self { s3, sts, token }
     }
 
     fn open(&self, overrides: &[(&str, &str)]) -> Result<Bucket, String> {
-        let token_file = self.token.path().to_str().expect("UTF-8");
+        let token_file = self.token.path().to_str().unwrap();
         let variables = [
             ("AWS_ENDPOINT_URL", self.s3.url.as_str()),
             ("AWS_ENDPOINT_URL_STS", &self.sts.url),
@@ -35,7 +35,7 @@ impl Setup {
     }
 }
 
-/// The access key that the bucket would sign with after this many minutes.
+/// Returns the access key that the bucket would sign with `minutes` from now.
 async fn key_after(bucket: &Bucket, minutes: i64) -> Result<String, String> {
     let now = Timestamp::now() + SignedDuration::from_mins(minutes);
     match bucket.0.credentials.get(now).await {
@@ -48,7 +48,7 @@ async fn key_after(bucket: &Bucket, minutes: i64) -> Result<String, String> {
 async fn concurrent_requests_share_one_session() {
     let setup = Setup::new().await;
     let bucket = setup.open(&[("AWS_ROLE_SESSION_NAME", "member-1")]);
-    let bucket = bucket.expect("valid settings");
+    let bucket = bucket.unwrap();
     let (first, second) = tokio::join!(run_all_operations(&bucket), bucket.list("other"));
     assert_eq!((first, second), (Ok(()), Ok(Vec::new())));
     let [call] = &setup.sts.requests(AssumeRole)[..] else {
@@ -68,9 +68,9 @@ async fn concurrent_requests_share_one_session() {
 #[tokio::test]
 async fn credentials_are_refreshed_before_expiry_with_the_current_token() {
     let setup = Setup::new().await;
-    let bucket = setup.open(&[]).expect("valid settings");
+    let bucket = setup.open(&[]).unwrap();
     assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key1"));
-    std::fs::write(&setup.token, "rotated").expect("it is writable");
+    std::fs::write(&setup.token, "rotated").unwrap();
     assert_eq!(key_after(&bucket, 50).await.as_deref(), Ok("key1"));
     assert_eq!(key_after(&bucket, 56).await.as_deref(), Ok("key2"));
     let refresh = &setup.sts.requests(AssumeRole)[1];
@@ -80,11 +80,11 @@ async fn credentials_are_refreshed_before_expiry_with_the_current_token() {
 #[tokio::test]
 async fn valid_credentials_are_used_during_an_sts_outage_and_expired_ones_are_not() {
     let setup = Setup::new().await;
-    let bucket = setup.open(&[]).expect("valid settings");
+    let bucket = setup.open(&[]).unwrap();
     assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key1"));
     setup.sts.inject(AssumeRole, Error(503, "Unavailable"), 2);
     assert_eq!(key_after(&bucket, 56).await.as_deref(), Ok("key1"));
-    let error = key_after(&bucket, 61).await.expect_err("it has expired");
+    let error = key_after(&bucket, 61).await.unwrap_err();
     assert!(error.contains(ROLE) && error.contains("503"), "{error}");
     assert_eq!(key_after(&bucket, 61).await.as_deref(), Ok("key2"));
 }
@@ -92,7 +92,7 @@ async fn valid_credentials_are_used_during_an_sts_outage_and_expired_ones_are_no
 #[tokio::test]
 async fn transient_sts_failures_and_expired_sessions_are_retried() {
     let setup = Setup::new().await;
-    let bucket = setup.open(&[]).expect("valid settings");
+    let bucket = setup.open(&[]).unwrap();
     for fault in [
         Error(400, "IDPCommunicationError"),
         Error(400, "Throttling"),
@@ -109,24 +109,24 @@ async fn transient_sts_failures_and_expired_sessions_are_retried() {
 #[tokio::test]
 async fn errors_name_the_role_or_the_token_file() {
     let setup = Setup::new().await;
-    let bucket = setup.open(&[]).expect("valid settings");
+    let bucket = setup.open(&[]).unwrap();
     setup.sts.inject(AssumeRole, Error(403, "AccessDenied"), 1);
-    let error = bucket.list("").await.expect_err("it is denied").problem;
+    let error = bucket.list("").await.unwrap_err().problem;
     assert!(error.contains(ROLE) && error.contains("AccessDenied"));
 
-    std::fs::remove_file(&setup.token).expect("it exists");
-    let error = bucket.list("").await.expect_err("no token").problem;
+    std::fs::remove_file(&setup.token).unwrap();
+    let error = bucket.list("").await.unwrap_err().problem;
     assert!(error.contains("AWS_WEB_IDENTITY_TOKEN_FILE /"), "{error}");
     assert!(setup.s3.requests(List).is_empty());
 
-    let error = setup.open(&[("AWS_ROLE_ARN", "")]).expect_err("no role");
+    let error = setup.open(&[("AWS_ROLE_ARN", "")]).unwrap_err();
     assert!(error.contains("AWS_ROLE_ARN"), "{error}");
 }
 
 #[tokio::test]
 async fn static_keys_take_precedence() {
     let setup = Setup::new().await;
-    let bucket = setup.open(&KEYS).expect("valid settings");
+    let bucket = setup.open(&KEYS).unwrap();
     assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("a"));
 }
 
@@ -138,16 +138,13 @@ async fn sts_has_its_own_proxy_decision() {
         ("HTTP_PROXY", &setup.sts.url),
         ("NO_PROXY", "127.0.0.1"),
     ]);
-    assert_eq!(
-        run_all_operations(&bucket.expect("valid settings")).await,
-        Ok(())
-    );
+    assert_eq!(run_all_operations(&bucket.unwrap()).await, Ok(()));
     let requests = &setup.sts.state().requests;
     let targets: Vec<_> = requests.iter().map(|request| &request.target).collect();
     assert_eq!(targets, ["http://localhost:1/"]);
 }
 
-/// Sends nothing.
+/// Inspects only the configuration; no request is sent to these endpoints.
 #[tokio::test]
 async fn the_sts_endpoint_defaults_to_the_shared_override_and_then_the_region() {
     let setup = Setup::new().await;
@@ -160,9 +157,9 @@ async fn the_sts_endpoint_defaults_to_the_shared_override_and_then_the_region() 
             ("AWS_ENDPOINT_URL", shared),
             ("AWS_REGION", "eu-west-1"),
         ]);
-        let bucket = bucket.expect("valid settings");
+        let bucket = bucket.unwrap();
         let Provider::WebIdentity(identity) = &bucket.0.credentials else {
-            panic!("it uses static keys");
+            panic!("expected web identity credentials, found static keys");
         };
         assert_eq!(identity.endpoint.as_str(), expected);
     }
