@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Checks with cargo-semver-checks that every public Rust item of a release still exists.
+# Usage: ci/semver.sh [REVISION]. It needs the Git history, and the tool takes minutes to install, so .ci/run skips it.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+release=${1:-d44223a}
+source ci/tools.sh
+cargo_tool cargo-semver-checks
+
+CARGO_TARGET_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+export CARGO_TARGET_DIR
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# Unpacks the sources on stdin into $work/NAME, and leaves their rustdoc JSON there.
+document() (
+    mkdir "$work/$1"
+    cd "$work/$1"
+    tar --extract --touch
+    # The tool ignores hidden items, but aliases and internal modules must keep working too.
+    find . -name '*.rs' -exec sed -i 's/#\[doc(hidden)\]//' {} +
+    rm -f "$CARGO_TARGET_DIR"/doc/quorate_*.json
+    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Zunstable-options --output-format=json --document-private-items --cap-lints=allow" \
+        cargo doc --quiet --locked --workspace --lib --no-deps --features quorate-sim/museum
+    cp "$CARGO_TARGET_DIR"/doc/quorate_*.json .
+)
+
+git archive "$release" | document release
+git ls-files -z --cached --others --exclude-standard | tar --create --null --ignore-failed-read --files-from=- |
+    document current
+
+status=0
+for baseline in "$work"/release/quorate_*.json; do
+    cargo semver-checks --release-type minor \
+        --baseline-rustdoc "$baseline" --current-rustdoc "$work/current/${baseline##*/}" || status=1
+done
+exit "$status"
