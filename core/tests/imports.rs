@@ -268,8 +268,9 @@ impl ImportGraph {
             None => self.reexports.get(name).map_or(ROOT, String::as_str),
         };
         let user = scope.module.first().map_or(ROOT, String::as_str);
-        // Modules re-export their aliases from `compat`, but no code uses them.
-        if used != user && used != "compat" {
+        // Modules re-export their aliases from `compat`, but no code uses them. Failpoints call
+        // into `museum`, whose bugs act on the caller's types, but are absent from normal builds.
+        if used != user && !["compat", "museum"].contains(&used) {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))
                 .or_insert_with(|| scope.file.to_path_buf());

@@ -2,11 +2,13 @@
 //! finds them.
 //!
 //! One bug at a time is enabled ("planted") at run time, for the thread that runs the simulation.
-//! Only the simulator enables the `museum` feature. Without it, [`planted`] and [`strikes`] are
-//! constant `false`, so the bugs are compiled out (`core/tests/museum.rs` checks this).
+//! Only the simulator enables the `museum` feature. Each site in the core is a `failpoint!`, which
+//! expands to nothing without the feature (`core/tests/museum.rs` checks that no shipped binary
+//! enables it).
 
 #[cfg(feature = "museum")]
 mod catalog;
+mod failpoint;
 #[cfg(feature = "museum")]
 mod mutants;
 #[cfg(feature = "museum")]
@@ -16,6 +18,7 @@ mod switch;
 pub use crate::compat::museum::*;
 #[cfg(feature = "museum")]
 pub use catalog::{BugInfo, CATALOG, find};
+pub(crate) use failpoint::failpoint;
 #[cfg(feature = "museum")]
 pub use mutants::{Effect, plant_mutant, planted_mutant, survey};
 #[cfg(feature = "museum")]

@@ -8,7 +8,7 @@ use crate::checkpoint::MemberRecord;
 use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::bootstrap_change;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::mvcc::View;
 use crate::request_ids;
 use crate::types::{Index, MemberId, Term};
@@ -191,10 +191,8 @@ impl Recovered {
         let base = base
             .unwrap_or_else(|| BaseSnapshot::new(log.snapshot_index, log.snapshot_term, &unknown));
         let reconciliation = state.reconcile(&base, &log.entries, Index(log.hard_state.commit))?;
-        let mut hard_state = log.hard_state;
-        if hard_state.term != 0 && museum::strikes(Bug::VoteForgotten) {
-            (hard_state.term, hard_state.vote) = (0, 0);
-        }
+        let hard_state = log.hard_state;
+        failpoint!(VoteForgotten if hard_state.term != 0 => let hard_state = raftpb::HardState { term: 0, vote: 0, ..hard_state });
         Ok(Self {
             hard_state,
             snapshot_index: log.snapshot_index,
