@@ -28,6 +28,8 @@ pub mod replica;
 pub mod request;
 mod request_ids;
 mod response;
+#[doc(hidden)]
+pub mod testing;
 pub mod types;
 pub mod wal;
 pub mod watch;

@@ -1,7 +1,6 @@
 //! Replays the saved inputs of every fuzz target (`fuzz/seeds`), without a fuzzer.
 
-#[path = "../fuzz/targets.rs"]
-mod targets;
+use quorate_core::testing::fuzz;
 
 #[expect(clippy::disallowed_methods, reason = "a test reads its saved inputs")]
 fn replay(name: &str, target: fn(&[u8])) {
@@ -24,15 +23,15 @@ fn replay(name: &str, target: fn(&[u8])) {
 
 #[test]
 fn wal_recover_survives_its_seeds() {
-    replay("wal_recover", targets::wal_recover);
+    replay("wal_recover", fuzz::wal_recover);
 }
 
 #[test]
 fn raft_entry_survives_its_seeds() {
-    replay("raft_entry", targets::raft_entry);
+    replay("raft_entry", fuzz::raft_entry);
 }
 
 #[test]
 fn checkpoint_reader_survives_its_seeds() {
-    replay("image", targets::image);
+    replay("image", fuzz::image);
 }

@@ -1,10 +1,8 @@
-//! Fuzzes the checkpoint reader (see `targets.rs`). Run it with:
+//! Fuzzes the checkpoint reader (see `src/testing/fuzz.rs`). Run it with:
 //!
 //! `cargo +nightly fuzz run image fuzz/corpus/image fuzz/seeds/image`
 #![no_main]
 
-#[path = "../targets.rs"]
-#[expect(dead_code, reason = "each binary runs one target")]
-mod targets;
+use quorate_core::testing::fuzz;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| targets::image(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz::image(input));

@@ -1,10 +1,8 @@
-//! Fuzzes the decoding of Raft entries and messages (see `targets.rs`). Run it with:
+//! Fuzzes the decoding of Raft entries and messages (see `src/testing/fuzz.rs`). Run it with:
 //!
 //! `cargo +nightly fuzz run raft_entry fuzz/corpus/raft_entry fuzz/seeds/raft_entry`
 #![no_main]
 
-#[path = "../targets.rs"]
-#[expect(dead_code, reason = "each binary runs one target")]
-mod targets;
+use quorate_core::testing::fuzz;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| targets::raft_entry(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz::raft_entry(input));

@@ -1,10 +1,8 @@
-//! Fuzzes WAL recovery (see `targets.rs`). Run it with:
+//! Fuzzes WAL recovery (see `src/testing/fuzz.rs`). Run it with:
 //!
 //! `cargo +nightly fuzz run wal_recover fuzz/corpus/wal_recover fuzz/seeds/wal_recover`
 #![no_main]
 
-#[path = "../targets.rs"]
-#[expect(dead_code, reason = "each binary runs one target")]
-mod targets;
+use quorate_core::testing::fuzz;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| targets::wal_recover(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz::wal_recover(input));

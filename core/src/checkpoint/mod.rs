@@ -14,8 +14,6 @@
 //! ```
 
 pub mod bolt;
-#[cfg(test)]
-pub(crate) mod crash_disk;
 mod error;
 mod install;
 mod job;

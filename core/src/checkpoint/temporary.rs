@@ -65,10 +65,9 @@ fn is_index(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkpoint::crash_disk::contents;
     use crate::checkpoint::{DATABASE, SnapshotFileWriter, recover_snapshots, write_checkpoint};
+    use crate::testing::{TestDisk, contents};
     use crate::types::Index;
-    use crate::wal::tests::disk::TestDisk;
 
     fn checkpoint(disk: &TestDisk, index: u64) -> Result<(), DiskError> {
         write_checkpoint(&mut disk.clone(), &contents(index), std::iter::empty()).map(drop)

@@ -6,12 +6,11 @@ use quorate_proto::raftpb::{ConfState, Entry, HardState};
 use super::*;
 use crate::apply;
 use crate::boundary::SnapshotRecord;
-use crate::checkpoint::crash_disk::contents;
 use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
 use crate::lease;
+use crate::testing::{Random, TestDisk, contents};
 use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Options;
-use crate::wal::tests::disk::{Random, TestDisk};
 
 const TERM: u64 = 2;
 const METADATA: Metadata = Metadata {

@@ -47,7 +47,7 @@ mod segment;
 mod skip;
 pub use crate::compat::wal::*;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod write;
 
 pub(crate) use closed::{ClosedSegment, closed_segments, entries_in};

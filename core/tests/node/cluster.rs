@@ -17,12 +17,11 @@ use quorate_core::lease;
 use quorate_core::node::{
     ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered, Status,
 };
+use quorate_core::testing::TestDisk;
 use quorate_core::{
     ClusterId, Index, MemberId, RequestError, Revision, Term, Ticket, Time, WriteNumber,
 };
 use quorate_proto::{etcdserverpb as pb, raftpb};
-
-use super::memory_disk::MemoryDisk;
 
 const LEARNERS_MAX: usize = 1;
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -34,7 +33,7 @@ pub(crate) struct Disk {
     pub(crate) hard_state: raftpb::HardState,
     /// The latest snapshot record in the WAL.
     pub(crate) snapshot_record: Option<SnapshotRecord>,
-    pub(crate) files: MemoryDisk,
+    pub(crate) files: TestDisk,
 }
 
 pub(crate) struct Cluster {

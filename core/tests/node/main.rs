@@ -13,7 +13,6 @@ mod entries;
 mod force_new_cluster;
 mod leases;
 mod members;
-mod memory_disk;
 mod migration;
 mod policies;
 mod quota;

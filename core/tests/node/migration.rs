@@ -14,12 +14,12 @@ use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
 use quorate_core::replica::{self, OpenError, Opened, Replica, Work};
+use quorate_core::testing::TestDisk;
 use quorate_core::{Index, MemberId, Term, lease, wal};
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, ConfState, Entry, HardState};
 use quorate_proto::{decode, snappb};
 
 use super::cluster::{Cluster, Disk, member};
-use super::memory_disk::MemoryDisk;
 
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
@@ -66,20 +66,20 @@ const ALL: [Fixture; 9] = [
 ];
 
 impl Fixture {
-    fn disk(&self) -> MemoryDisk {
-        let mut disk = self.disk_without_snap();
+    fn disk(&self) -> TestDisk {
+        let disk = self.disk_without_snap();
         if let Some(file) = self.snap {
             let raftpb::SnapshotMetadata { term, index, .. } = self.snapshot().metadata;
             let path = format!("{DIRECTORY}/{term:016x}-{index:016x}.snap");
-            put_file(&mut disk, &path, &gunzip(file));
+            disk.put(&path, &gunzip(file));
         }
         disk
     }
 
-    fn disk_without_snap(&self) -> MemoryDisk {
-        let mut disk = MemoryDisk::default();
-        put_file(&mut disk, DATABASE, &gunzip(self.db));
-        put_file(&mut disk, SEGMENT, &gunzip(self.wal));
+    fn disk_without_snap(&self) -> TestDisk {
+        let disk = TestDisk::default();
+        disk.put(DATABASE, &gunzip(self.db));
+        disk.put(SEGMENT, &gunzip(self.wal));
         disk
     }
 
@@ -122,25 +122,16 @@ fn gunzip(compressed: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn put_file(disk: &mut MemoryDisk, path: &str, bytes: &[u8]) {
-    disk.create(path, 0).unwrap().write_at(0, bytes).unwrap();
+fn files(disk: &TestDisk) -> [BTreeMap<String, Vec<u8>>; 2] {
+    [disk.files(DIRECTORY), disk.files("member/wal")]
 }
 
-fn files(disk: &mut MemoryDisk) -> BTreeMap<String, Bytes> {
-    let paths = disk.list("member").unwrap().into_iter();
-    let read = |name| disk.open(&format!("member/{name}")).unwrap().read();
-    paths
-        .clone()
-        .zip(paths.map(read).map(Result::unwrap))
-        .collect()
-}
-
-fn contents(disk: &mut MemoryDisk) -> Contents {
+fn contents(disk: &mut TestDisk) -> Contents {
     let file = disk.open(DATABASE).unwrap().read().unwrap();
     checkpoint::load(file).unwrap().contents
 }
 
-fn rewrite(disk: &mut MemoryDisk, change: impl FnOnce(&mut Contents)) {
+fn rewrite(disk: &mut TestDisk, change: impl FnOnce(&mut Contents)) {
     let file = disk.open(DATABASE).unwrap().read().unwrap();
     let checkpoint::Loaded { mut contents, rows } = checkpoint::load(file).unwrap();
     change(&mut contents);
@@ -155,21 +146,21 @@ fn options() -> wal::Options {
     }
 }
 
-fn open(disk: &MemoryDisk) -> Result<(Recovered, Replica<MemoryDisk>), OpenError> {
+fn open(disk: &TestDisk) -> Result<(Recovered, Replica<TestDisk>), OpenError> {
     match replica::open(disk.clone(), options())? {
         Opened::Ready(found) => found.recover(lease::Config::default()),
         _ => panic!("the directory must contain an initialized member"),
     }
 }
 
-fn append(replica: &mut Replica<MemoryDisk>, writes: Vec<Write>) {
+fn append(replica: &mut Replica<TestDisk>, writes: Vec<Write>) {
     let mut work = writes.into_iter().map(Work::Append).collect();
     replica.append(&mut work).unwrap();
     replica.finish(&mut Vec::new()).unwrap();
 }
 
 /// Runs one member, whose peers are down, for several election timeouts.
-fn run_without_peers(files: &MemoryDisk, id: MemberId, recovered: Recovered) -> Cluster {
+fn run_without_peers(files: &TestDisk, id: MemberId, recovered: Recovered) -> Cluster {
     let mut cluster = Cluster::new(0);
     let disk = Disk {
         files: files.clone(),
@@ -183,7 +174,7 @@ fn run_without_peers(files: &MemoryDisk, id: MemberId, recovered: Recovered) -> 
 }
 
 #[track_caller]
-fn assert_runs_with_etcds_members(fixture: &Fixture, disk: &MemoryDisk) {
+fn assert_runs_with_etcds_members(fixture: &Fixture, disk: &TestDisk) {
     let (name, id) = (fixture.name, fixture.id("n1"));
     let (recovered, _) = open(disk).unwrap_or_else(|error| panic!("{name}: {error}"));
     let cluster = run_without_peers(disk, id, recovered);
@@ -279,12 +270,12 @@ fn the_snapshot_record_of_etcd_3_5_replaces_a_lost_snap_file() {
 
 /// Returns the error from opening `disk`, and asserts that no file changed. First adds the
 /// temporary files that a killed etcd leaves behind, which a successful recovery would delete.
-fn open_error(mut disk: MemoryDisk) -> String {
-    put_file(&mut disk, "member/wal/0.tmp", &[0; 64]);
-    put_file(&mut disk, "member/snap/tmp123", b"part of a snapshot");
-    let before = files(&mut disk);
+fn open_error(disk: TestDisk) -> String {
+    disk.put("member/wal/0.tmp", &[0; 64]);
+    disk.put("member/snap/tmp123", b"part of a snapshot");
+    let before = files(&disk);
     let error = open(&disk).err().unwrap();
-    assert!(files(&mut disk) == before, "the directory has changed");
+    assert!(files(&disk) == before, "the directory has changed");
     error.to_string()
 }
 
@@ -345,7 +336,7 @@ fn recover_sees_the_members_that_etcd_listed() {
 fn an_offline_upgrade_writes_the_corrected_membership() {
     for fixture in [PROMOTED, SNAPSHOTTED, UPGRADED] {
         let mut disk = fixture.disk();
-        let hash = |disk: &MemoryDisk| {
+        let hash = |disk: &TestDisk| {
             let view = open(disk).unwrap().0.view();
             view.hash_kv(view.revision()).unwrap().hash
         };
@@ -372,7 +363,7 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
             contents.members.push(member(99));
         });
         let (from, to) = (fixture.id("n1"), fixture.id("n2"));
-        let mut disk = MemoryDisk::default();
+        let mut disk = TestDisk::default();
         let lease = lease::Config::default();
         let mut cluster = run_without_peers(&disk, to, Recovered::joining(lease));
         let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), 1).unwrap();
@@ -399,8 +390,8 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         assert_eq!(cluster.nodes[&to.0].conf_state(), conf_state);
         let members = cluster.status(to.0).members;
 
-        // `MemoryDisk` cannot create a WAL, so append the snapshot record to another fixture's WAL.
-        put_file(&mut disk, SEGMENT, &gunzip(RESTORED_3_4.wal));
+        // Append the snapshot record to another fixture's WAL.
+        disk.put(SEGMENT, &gunzip(RESTORED_3_4.wal));
         let mut log = wal::recover(disk.clone(), options()).unwrap().wal;
         let written = &cluster.disks[&to.0];
         assert_eq!(written.snapshot_record.as_ref().unwrap().term, Term(term));
@@ -459,7 +450,7 @@ fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<R
         members,
         ..Contents::default()
     };
-    let file = MemoryDisk::default().create(DATABASE, 0).unwrap();
+    let file = checkpoint::bolt::MemoryFile::default();
     let (file, _) = checkpoint::write_database(file, &contents, std::iter::empty()).unwrap();
     Recovered::from_disk(file.content().ok(), log, lease::Config::default())
         .map_err(|error| error.to_string())
@@ -490,7 +481,7 @@ fn conf_changes_between_the_commit_index_and_the_consistent_index_apply_once_com
     let log = log_with_changes(&[add_learner(2)], 1);
     let recovered = recover(vec![member(1), learner(2)], 2, log).unwrap();
     assert_eq!(recovered.members(), [member(1)]);
-    let cluster = run_without_peers(&MemoryDisk::default(), MemberId(1), recovered);
+    let cluster = run_without_peers(&TestDisk::default(), MemberId(1), recovered);
     let conf_state = cluster.nodes[&1].conf_state();
     assert_eq!(conf_state, ConfState::simple(vec![1], vec![2]));
 }
@@ -506,7 +497,7 @@ fn a_sole_voter_whose_db_file_is_ahead_of_its_wal_applies_new_writes() {
     let mut recovered = recover(vec![member(1)], 50, log_with_changes(&[], 1)).unwrap();
     let writes = recovered.close_log_gap(MemberId(1), 1);
     assert_eq!(writes[0].snapshot.as_ref().unwrap().index, Index(50));
-    let mut cluster = run_without_peers(&MemoryDisk::default(), MemberId(1), recovered);
+    let mut cluster = run_without_peers(&TestDisk::default(), MemberId(1), recovered);
     let ticket = cluster.put(1, "key", "new");
     cluster.response(ticket).unwrap();
     assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));

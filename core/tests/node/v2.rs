@@ -6,11 +6,11 @@ use std::io::Read as _;
 use bytes::Bytes;
 use quorate_core::Index;
 use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::testing::TestDisk;
 use quorate_core::wal;
 use quorate_proto::raftpb::Entry;
 
 use super::cluster::{Cluster, Disk};
-use super::memory_disk::MemoryDisk;
 
 /// A WAL from a real etcd 3.5.1: the member's attributes and the cluster version, then twenty puts
 /// of `k<n>` and one delete.
@@ -139,9 +139,9 @@ fn etcd_3_5_wal_is_replayed_completely() {
     flate2::read::GzDecoder::new(WAL_3_5)
         .read_to_end(&mut log)
         .unwrap();
-    let mut files = MemoryDisk::default();
+    let files = TestDisk::default();
     let path = "member/wal/0000000000000000-0000000000000000.wal";
-    files.create(path, 0).unwrap().write_at(0, &log).unwrap();
+    files.put(path, &log);
     let found = wal::recover(files, wal::Options::default()).unwrap();
     let id = found.metadata.member.0;
     let mut cluster = Cluster::new(1);

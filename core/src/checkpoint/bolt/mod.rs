@@ -134,6 +134,16 @@ impl Meta {
     }
 }
 
+/// Recomputes the checksums of both meta pages, after a test or a fuzzer has modified them.
+pub(crate) fn fix_meta_checksums(file: &mut [u8]) {
+    for start in [PAGE_HEADER_BYTES, PAGE_SIZE + PAGE_HEADER_BYTES] {
+        if let Some(meta) = file.get_mut(start..start + META_BYTES) {
+            let sum = fnv1a(&meta[..56]);
+            meta[56..].copy_from_slice(&sum.to_le_bytes());
+        }
+    }
+}
+
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

@@ -54,15 +54,6 @@ fn check(bytes: &[u8]) -> Result<Pages, DatabaseError> {
     Database::open(Bytes::copy_from_slice(bytes))?.check()
 }
 
-/// Recomputes the checksums of both meta pages after a test has modified them.
-fn fix_meta_checksums(bytes: &mut [u8]) {
-    for page in [0, PAGE_SIZE] {
-        let meta = &mut bytes[page + PAGE_HEADER_BYTES..page + PAGE_HEADER_BYTES + META_BYTES];
-        let sum = fnv1a(&meta[..56]);
-        meta[56..].copy_from_slice(&sum.to_le_bytes());
-    }
-}
-
 /// Runs the reader and the checker on possibly corrupt bytes, and returns whether the check passed.
 fn read_and_check(bytes: &[u8]) -> bool {
     let read = read(bytes).is_ok();

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::checkpoint::bolt::MemoryFile;
-use crate::checkpoint::crash_disk::{CrashDisk, LOSSES, contents};
 use crate::checkpoint::{load, write_database};
+use crate::testing::{Loss, TestDisk, contents};
 
 fn snapshot_bytes(index: u64) -> Vec<u8> {
     let (file, _) =
@@ -12,31 +12,35 @@ fn snapshot_bytes(index: u64) -> Vec<u8> {
 }
 
 /// Returns a disk with a durably installed snapshot at `index`.
-fn disk_with(index: u64) -> CrashDisk {
-    let disk = CrashDisk::default();
+fn disk_with(index: u64) -> TestDisk {
+    let disk = TestDisk::with_directory(PARENT);
     receive(&disk, index).unwrap();
     disk
 }
 
-/// Receives and installs a snapshot at `index`, as a follower does when Raft accepts it.
-fn receive(disk: &CrashDisk, index: u64) -> Result<(), DiskError> {
-    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
+/// Receives a snapshot at `index` in transfer `number`, without installing it.
+fn download(disk: &TestDisk, index: u64, number: u64) -> Result<Install, DiskError> {
+    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), number)?;
     for part in snapshot_bytes(index).chunks(1000) {
         writer.write(part)?;
     }
     let (path, content) = writer.finish()?;
     let loaded = load(content.bytes().clone()).unwrap();
-    Install::new(path, &loaded.contents).commit(&mut disk.clone())
+    Ok(Install::new(path, &loaded.contents))
 }
 
-fn installed_index(disk: &CrashDisk) -> u64 {
-    let content = disk.content(DATABASE).unwrap();
-    let loaded = load(content).unwrap();
+/// Receives and installs a snapshot at `index`, as a follower does when Raft accepts it.
+fn receive(disk: &TestDisk, index: u64) -> Result<(), DiskError> {
+    download(disk, index, index)?.commit(&mut disk.clone())
+}
+
+fn installed_index(disk: &TestDisk) -> u64 {
+    let loaded = load(disk.bytes(DATABASE).into()).unwrap();
     loaded.contents.consistent_index.0
 }
 
 /// Returns the names of snapshot files that are partial or not installed.
-fn leftovers(disk: &CrashDisk) -> Vec<String> {
+fn leftovers(disk: &TestDisk) -> Vec<String> {
     let names = disk.list(DIRECTORY).unwrap();
     let is_transfer_file =
         |name: &String| name.starts_with(UNFINISHED_PREFIX) || name.ends_with(RECEIVED_SUFFIX);
@@ -48,21 +52,18 @@ fn install_is_atomic_under_power_loss() {
     let (mut old_count, mut new_count) = (0, 0);
     for operations in 0.. {
         let disk = disk_with(10);
-        disk.cut_power_after(operations);
+        disk.fail_from(Some(disk.operations() + operations));
         let crashed = receive(&disk, 300).is_err();
-        for loss in LOSSES {
-            let mut disk = disk.after_power_loss(loss);
+        for loss in Loss::ALL {
+            let mut disk = disk.after_loss(loss);
             recover_snapshots(&mut disk, Index(10)).unwrap();
             let index = installed_index(&disk);
             assert!(
                 index == 300 || (crashed && index == 10),
                 "step {operations}, {loss:?}: {index}"
             );
-            *(if index == 300 {
-                &mut new_count
-            } else {
-                &mut old_count
-            }) += 1;
+            old_count += usize::from(index == 10);
+            new_count += usize::from(index == 300);
             let stray = leftovers(&disk);
             assert!(stray.is_empty(), "step {operations}, {loss:?}: {stray:?}");
             receive(&disk, 301).unwrap();
@@ -87,11 +88,8 @@ fn abandoned_and_discarded_snapshots_are_removed() {
     writer.abandon().unwrap();
     assert!(leftovers(&disk).is_empty());
 
-    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(20), 2).unwrap();
-    writer.write(&snapshot_bytes(20)).unwrap();
-    let (path, content) = writer.finish().unwrap();
+    let install = download(&disk, 20, 2).unwrap();
     assert_eq!(leftovers(&disk).len(), 1);
-    let install = Install::new(path, &load(content.bytes().clone()).unwrap().contents);
     assert_eq!(install.index(), Index(20));
     install.discard(&mut disk.clone()).unwrap();
     install.discard(&mut disk.clone()).unwrap();
@@ -102,12 +100,7 @@ fn abandoned_and_discarded_snapshots_are_removed() {
 #[test]
 fn concurrent_snapshots_do_not_interfere() {
     let disk = disk_with(10);
-    let received = |index, number| {
-        let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), number).unwrap();
-        writer.write(&snapshot_bytes(index)).unwrap();
-        let (path, content) = writer.finish().unwrap();
-        Install::new(path, &load(content.bytes().clone()).unwrap().contents)
-    };
+    let received = |index, number| download(&disk, index, number).unwrap();
     // While the first snapshot awaits installation, a second one is received, discarded and
     // received again.
     let first = received(20, 1);
@@ -125,8 +118,7 @@ fn startup_installs_a_snapshot_that_etcd_recorded_in_its_wal() {
     let received = format!("{DIRECTORY}/{:016x}.snap.db", 20);
     for (recorded, expected) in [(20, 20), (10, 10)] {
         let mut disk = disk_with(10);
-        let mut file = disk.create(&received, 0).unwrap();
-        file.write_at(0, &snapshot_bytes(20)).unwrap();
+        disk.put(&received, &snapshot_bytes(20));
         recover_snapshots(&mut disk, Index(recorded)).unwrap();
         assert_eq!(installed_index(&disk), expected);
         assert!(leftovers(&disk).is_empty());

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::checkpoint::crash_disk::{CrashDisk, LOSSES, contents};
 use crate::checkpoint::load;
 use crate::mvcc::Store;
+use crate::testing::{Loss, TestDisk, contents};
 use crate::types::LeaseId;
 
 fn row(main: i64) -> Row {
@@ -18,25 +18,22 @@ fn row(main: i64) -> Row {
 }
 
 fn put(store: &mut Store, key: &str) {
-    let mut txn = store.begin();
-    txn.put(key.as_bytes(), b"value", LeaseId(0));
-    txn.end();
+    store.begin().put(key.as_bytes(), b"value", LeaseId(0));
 }
 
-fn write(disk: &CrashDisk, index: u64) -> Result<CheckpointDone, CheckpointError> {
+fn write(disk: &TestDisk, index: u64) -> Result<CheckpointDone, CheckpointError> {
     let rows = (2..index as i64 * 3).map(|main| Ok(row(main)));
     write_checkpoint(&mut disk.clone(), &contents(index), rows)
 }
 
-/// Asserts that the checkpoint is complete and returns its index, or `None` if there is no
-/// checkpoint.
-fn verified_index(disk: &CrashDisk) -> Option<u64> {
-    let loaded = load(disk.content(DATABASE)?).unwrap();
+/// Asserts that the checkpoint is complete and returns its index.
+fn verified_index(disk: &TestDisk) -> u64 {
+    let loaded = load(disk.bytes(DATABASE).into()).unwrap();
     let index = loaded.contents.consistent_index.0;
     assert_eq!(loaded.contents, contents(index));
     let rows: Vec<_> = loaded.rows.collect::<Result<_, _>>().unwrap();
     assert_eq!(rows, (2..index as i64 * 3).map(row).collect::<Vec<_>>());
-    Some(index)
+    index
 }
 
 fn snap_path(index: u64) -> String {
@@ -45,17 +42,14 @@ fn snap_path(index: u64) -> String {
 
 #[test]
 fn checkpoint_is_durable_when_the_job_ends() {
-    let disk = CrashDisk::default();
+    let disk = TestDisk::with_directory(PARENT);
     let done = write(&disk, 10).unwrap();
-    for loss in LOSSES {
-        let disk = disk.after_power_loss(loss);
-        assert_eq!(verified_index(&disk), Some(10));
-        let database = disk.content(DATABASE).unwrap();
+    for loss in Loss::ALL {
+        let disk = disk.after_loss(loss);
+        assert_eq!(verified_index(&disk), 10);
+        let database = disk.bytes(DATABASE);
         assert_eq!((done.index, done.bytes), (Index(10), database.len() as u64));
-        assert_eq!(
-            disk.content(&snap_path(10)).unwrap(),
-            snap::encode(&contents(10))
-        );
+        assert_eq!(disk.bytes(&snap_path(10)), snap::encode(&contents(10)));
         assert_eq!(disk.list(DIRECTORY).unwrap().len(), 2);
     }
 }
@@ -64,31 +58,24 @@ fn checkpoint_is_durable_when_the_job_ends() {
 fn power_loss_leaves_an_intact_checkpoint_and_no_premature_snap_file() {
     let mut steps = 0;
     for operations in 0.. {
-        let disk = CrashDisk::default();
+        let disk = TestDisk::with_directory(PARENT);
         write(&disk, 10).unwrap();
-        disk.cut_power_after(operations);
+        disk.fail_from(Some(disk.operations() + operations));
         let crashed = write(&disk, 300).is_err();
-        for loss in LOSSES {
-            let disk = disk.after_power_loss(loss);
-            let index = verified_index(&disk).unwrap();
+        for loss in Loss::ALL {
+            let disk = disk.after_loss(loss);
+            let index = verified_index(&disk);
             assert!(index == 300 || crashed, "step {operations}, {loss:?}");
-            if let Some(file) = disk.content(&snap_path(300)) {
-                assert_eq!(
-                    (index, file),
-                    (300, snap::encode(&contents(300)).into()),
-                    "step {operations}, {loss:?}"
-                );
+            if let Some(file) = disk.files(DIRECTORY).remove(&snap_path(300)) {
+                let expected = (300, snap::encode(&contents(300)));
+                assert_eq!((index, file), expected, "step {operations}, {loss:?}");
             }
             // After the crash, the next checkpoint succeeds and removes all temporary files.
             write(&disk, 301).unwrap();
-            assert_eq!(verified_index(&disk), Some(301));
+            assert_eq!(verified_index(&disk), 301);
             let names = disk.list(DIRECTORY).unwrap();
-            assert!(
-                names
-                    .iter()
-                    .all(|name| name == "db" || snap::is_file_name(name)),
-                "{names:?}"
-            );
+            let is_expected = |name: &String| name == "db" || snap::is_file_name(name);
+            assert!(names.iter().all(is_expected), "{names:?}");
         }
         if !crashed {
             steps = operations;
@@ -100,14 +87,12 @@ fn power_loss_leaves_an_intact_checkpoint_and_no_premature_snap_file() {
 
 #[test]
 fn newest_five_snap_files_are_retained() {
-    let disk = CrashDisk::default();
+    let disk = TestDisk::with_directory(PARENT);
     for index in 1..=9 {
         write(&disk, index).unwrap();
     }
-    let expected: Vec<_> = (5..=9)
-        .map(|index| snap::file_name(&contents(index)))
-        .collect();
-    assert_eq!(disk.snap_files(), expected);
+    let expected = (5..=9).map(snap_path).chain([DATABASE.to_owned()]);
+    assert!(disk.files(DIRECTORY).into_keys().eq(expected));
 }
 
 #[test]
@@ -122,7 +107,7 @@ fn batched_rows_have_no_gaps_or_duplicates() {
 
 #[test]
 fn replaced_store_aborts_the_job_and_keeps_the_old_checkpoint() {
-    let disk = CrashDisk::default();
+    let disk = TestDisk::with_directory(PARENT);
     write(&disk, 10).unwrap();
     let mut store = Store::new();
     put(&mut store, "key");
@@ -132,7 +117,7 @@ fn replaced_store_aborts_the_job_and_keeps_the_old_checkpoint() {
         job.write(&mut disk.clone()),
         Err(CheckpointError::Superseded)
     );
-    assert_eq!(verified_index(&disk), Some(10));
+    assert_eq!(verified_index(&disk), 10);
 }
 
 #[test]
@@ -145,10 +130,10 @@ fn job_is_isolated_from_later_writes_and_compactions() {
     put(&mut store, "later");
     store.compact(store.revision()).unwrap();
     store.compact_step(usize::MAX);
-    let disk = CrashDisk::default();
+    let disk = TestDisk::with_directory(PARENT);
     job.write(&mut disk.clone()).unwrap();
     drop(job);
-    let loaded = load(disk.content(DATABASE).unwrap()).unwrap();
+    let loaded = load(disk.bytes(DATABASE).into()).unwrap();
     let revisions: Vec<_> = loaded.rows.map(|row| row.unwrap().main).collect();
     assert_eq!(revisions, (2..3_002).collect::<Vec<_>>());
 }

@@ -14,7 +14,7 @@ struct LogState {
 }
 
 impl LogState {
-    fn from_recovered<D: crate::disk::Disk>(recovered: &Recovered<D>) -> Self {
+    fn from_recovered(recovered: &Recovered<TestDisk>) -> Self {
         Self {
             hard_state: recovered.hard_state,
             begin: recovered.snapshots.last().unwrap().index.0,
@@ -207,9 +207,8 @@ struct Harness {
 
 impl Harness {
     fn new(segment_bytes: u64) -> Self {
-        let disk = TestDisk::default();
+        let disk = TestDisk::with_directory("member");
         let wal = create(&disk, segment_bytes);
-        crate::disk::Disk::sync_directory(&mut disk.clone(), "").unwrap();
         Self {
             disk,
             wal,
@@ -419,9 +418,7 @@ fn recovers_from_a_crash_at_every_disk_operation() {
 #[test]
 fn creation_is_atomic_under_power_loss() {
     for fail_from in 0.. {
-        let disk = TestDisk::default();
-        crate::disk::Disk::make_directory(&mut disk.clone(), "member").unwrap();
-        crate::disk::Disk::sync_directory(&mut disk.clone(), "").unwrap();
+        let disk = TestDisk::with_directory("member");
         disk.fail_from(Some(disk.operations() + fail_from));
         let done = Wal::create(disk.clone(), options(4096), METADATA).is_ok();
         disk.fail_from(None);
@@ -444,9 +441,7 @@ fn creation_is_atomic_under_power_loss() {
 /// The process crashes before an fsync, so recovery reads data that is only in the page cache.
 #[test]
 fn recovered_entries_and_tail_repair_are_durable() {
-    let disk = TestDisk::default();
-    crate::disk::Disk::make_directory(&mut disk.clone(), "member").unwrap();
-    crate::disk::Disk::sync_directory(&mut disk.clone(), "").unwrap();
+    let disk = TestDisk::with_directory("member");
     let mut wal = create(&disk, 8192);
     wal.append(&write(vec![entry(1, 1, b"synced")], None))
         .unwrap();
@@ -460,8 +455,8 @@ fn recovered_entries_and_tail_repair_are_durable() {
     let path = wal.segments[0].path.clone();
     drop(wal);
     // Simulate a torn write: one sector of the last entry is lost, but later sectors survive.
-    let mut file = crate::disk::Disk::open(&mut disk.clone(), &path).unwrap();
-    crate::disk::DiskFile::write_at(&mut file, 1024, &[0; 512]).unwrap();
+    let mut file = disk.clone().open(&path).unwrap();
+    file.write_at(1024, &[0; 512]).unwrap();
     let recovered = reopen(&disk, 8192).unwrap();
     assert_eq!(indexes(&recovered.entries), [1, 2]);
     assert!(recovered.repair.is_some());

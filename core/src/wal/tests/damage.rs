@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quorate_proto::walpb;
 
 use super::*;
-use crate::disk::Disk;
+use crate::testing::fuzz::check_wal_recovery;
 use crate::wal::frame;
 use crate::wal::record::Encoder;
 
@@ -35,13 +35,9 @@ fn synced_wal(segment_bytes: u64, segments: usize, payload: &[u8]) -> SyncedWal 
         entries.extend(batch);
         wal.sync().unwrap();
     }
-    let names = disk.list("member/wal").unwrap();
-    let paths = names.iter().map(|name| format!("member/wal/{name}"));
     SyncedWal {
         segment_bytes,
-        files: paths
-            .map(|path| (path.clone(), disk.bytes(&path)))
-            .collect(),
+        files: disk.files("member/wal").into_iter().collect(),
         entries,
         last_batch,
     }
@@ -51,7 +47,6 @@ impl SyncedWal {
     /// Recovers the WAL with segment number `at` replaced by `bytes`.
     fn recover_with(&self, at: usize, bytes: &[u8]) -> Result<Recovered<TestDisk>, WalError> {
         let disk = TestDisk::default();
-        disk.clone().make_directory("member/wal").unwrap();
         for (index, (path, good)) in self.files.iter().enumerate() {
             disk.put(path, if index == at { bytes } else { good });
         }
@@ -191,7 +186,6 @@ fn missing_and_foreign_segments_are_rejected() {
     let log = synced_wal(2048, 4, &[b'x'; 300]);
     for missing in 1..3 {
         let disk = TestDisk::default();
-        disk.clone().make_directory("member/wal").unwrap();
         for (index, (path, bytes)) in log.files.iter().enumerate() {
             if index != missing {
                 disk.put(path, bytes);
@@ -300,7 +294,6 @@ fn raw_wal(records: impl FnOnce(&mut Encoder)) -> TestDisk {
     encoder.snapshot(&snapshot(0, 0));
     records(&mut encoder);
     let disk = TestDisk::default();
-    disk.clone().make_directory("member/wal").unwrap();
     disk.put(
         "member/wal/0000000000000000-0000000000000000.wal",
         encoder.frames(),
@@ -433,24 +426,6 @@ proptest! {
                 }
             }
         });
-        let Ok(mut recovered) = reopen(&disk, 4096) else { return Ok(()) };
-        let begin = recovered.snapshots.last().unwrap().index.0;
-        for (entry, index) in recovered.entries.iter().zip(begin + 1..) {
-            prop_assert_eq!(entry.index, index);
-        }
-        let last = recovered.wal.last_index();
-        prop_assert!(recovered.hard_state.commit <= last.0);
-        if last.next() == last {
-            return Ok(());
-        }
-        let next = entry(u64::MAX, last.next().0, b"next");
-        recovered.wal.append(&write(vec![next.clone()], None)).unwrap();
-        recovered.wal.sync().unwrap();
-        let mut expected = recovered.entries.clone();
-        expected.push(next);
-        drop(recovered);
-        let reopened = reopen(&disk, 4096).unwrap();
-        prop_assert_eq!(reopened.entries, expected);
-        prop_assert_eq!(reopened.repair, None);
+        check_wal_recovery(disk, 4096);
     }
 }

@@ -4,7 +4,6 @@
 use std::ops::RangeInclusive;
 
 use super::*;
-use crate::disk::Disk;
 
 const SEGMENT_BYTES: u64 = 2048;
 
@@ -27,11 +26,7 @@ fn record_snapshot(wal: &mut Wal<TestDisk>, index: u64) {
 }
 
 fn paths(disk: &TestDisk) -> Vec<String> {
-    let names = disk.list("member/wal").unwrap();
-    names
-        .iter()
-        .map(|name| format!("member/wal/{name}"))
-        .collect()
+    disk.files("member/wal").into_keys().collect()
 }
 
 fn assert_only_segments(disk: &TestDisk) {

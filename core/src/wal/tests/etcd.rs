@@ -8,7 +8,6 @@ use quorate_proto::etcdserverpb;
 use quorate_proto::raftpb::EntryType;
 
 use super::*;
-use crate::disk::Disk;
 use crate::wal::frame::{self, ParsedFrame};
 use crate::wal::record::{self, Encoder, RecordBody};
 
@@ -139,7 +138,6 @@ fn etcd_wal_can_be_recovered_and_appended_to() {
     ] {
         let bytes = gunzip(log);
         let disk = TestDisk::default();
-        disk.clone().make_directory("member/wal").unwrap();
         disk.put("member/wal/0000000000000000-0000000000000000.wal", &bytes);
         disk.put("member/wal/0.tmp", &[0; 100]);
         let entries: Vec<Entry> = contents(&Bytes::from(bytes))

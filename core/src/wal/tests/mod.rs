@@ -3,7 +3,6 @@
 mod crash;
 mod damage;
 mod directory;
-pub(crate) mod disk;
 mod etcd;
 mod skip;
 mod usage;
@@ -11,9 +10,10 @@ mod usage;
 use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
-use self::disk::{Random, TestDisk};
 use super::{Metadata, Options, Recovered, Wal, WalError, recover};
 use crate::boundary::{SnapshotRecord, Write};
+use crate::disk::{Disk, DiskFile};
+use crate::testing::{Random, TestDisk};
 use crate::types::{ClusterId, Index, MemberId, Term, WriteNumber};
 
 const METADATA: Metadata = Metadata {
@@ -30,7 +30,7 @@ fn options(segment_bytes: u64) -> Options {
 
 fn create(disk: &TestDisk, segment_bytes: u64) -> Wal<TestDisk> {
     let mut handle = disk.clone();
-    crate::disk::Disk::make_directory(&mut handle, "member").unwrap();
+    handle.make_directory("member").unwrap();
     Wal::create(handle, options(segment_bytes), METADATA).unwrap()
 }
 

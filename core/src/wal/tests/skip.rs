@@ -1,7 +1,6 @@
 //! Tests that `skip_entry` removes one payload and changes nothing else in the WAL.
 
 use super::*;
-use crate::disk::Disk;
 use crate::wal::skip_entry;
 
 /// Returns a disk with a multi-segment WAL that has one entry per payload, starting at index 1.
@@ -16,30 +15,18 @@ fn wal_with(payloads: &[Vec<u8>]) -> TestDisk {
     disk
 }
 
-fn files(disk: &TestDisk) -> Vec<(String, Bytes)> {
-    let mut disk = disk.clone();
-    let names = disk.list("member/wal").unwrap();
-    let read = |name: String| {
-        use crate::disk::DiskFile;
-        let bytes = disk.open(&format!("member/wal/{name}")).unwrap().read();
-        (name, bytes.unwrap())
-    };
-    let segments = names.into_iter().filter(|name| name.ends_with(".wal"));
-    segments.map(read).collect()
-}
-
 #[test]
 fn only_the_record_of_a_skipped_entry_changes() {
     for length in [4, 5, 127, 128, 700] {
         let payloads: Vec<_> = (0..9).map(|index| vec![b'a' + index; length]).collect();
         let disk = wal_with(&payloads);
         let before = reopen(&disk, 1024).unwrap().entries;
-        let files_before = files(&disk);
+        let files_before = disk.files("member/wal");
         for skipped in [0, 4, 8] {
             let count = skip_entry(&mut disk.clone(), &options(1024), &before[skipped]);
             assert_eq!(count.unwrap(), 1);
         }
-        let files_after = files(&disk);
+        let files_after = disk.files("member/wal");
         let recovered = reopen(&disk, 1024).unwrap();
         assert_eq!(recovered.repair, None);
         for (index, (now, then)) in recovered.entries.iter().zip(&before).enumerate() {
@@ -68,7 +55,7 @@ fn only_the_record_of_a_skipped_entry_changes() {
 #[test]
 fn missing_or_too_short_entry_leaves_the_wal_unchanged() {
     let disk = wal_with(&[b"content".to_vec(), b"abc".to_vec()]);
-    let before = files(&disk);
+    let before = disk.files("member/wal");
     let skip = |entry: Entry| skip_entry(&mut disk.clone(), &options(1024), &entry);
     assert_eq!(skip(entry(1, 1, b"another")).unwrap(), 0);
     assert_eq!(skip(entry(2, 1, b"content")).unwrap(), 0);
@@ -76,5 +63,5 @@ fn missing_or_too_short_entry_leaves_the_wal_unchanged() {
         skip(entry(1, 2, b"abc")),
         Err(WalError::Damaged(_))
     ));
-    assert_eq!(files(&disk), before);
+    assert_eq!(disk.files("member/wal"), before);
 }

@@ -1,7 +1,7 @@
 //! Tests of the WAL's public API in normal operation and with I/O errors.
 
 use super::*;
-use crate::disk::{Disk, DiskErrorKind, DiskFile};
+use crate::testing::hex;
 
 fn first_segment() -> String {
     "member/wal/0000000000000000-0000000000000000.wal".to_owned()
@@ -11,12 +11,8 @@ fn first_segment() -> String {
 fn new_wal_matches_etcd_byte_for_byte() {
     let disk = TestDisk::default();
     drop(create(&disk, 4096));
-    let hex: String = disk.bytes(&first_segment())[..80]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
     assert_eq!(
-        hex,
+        hex(&disk.bytes(&first_segment())[..80]),
         "04000000000000840804100000000000\
          2000000000000000080110bb81c7fc051a1608cdd2918bd2b881cf8e0110b298eaf1948386fccd01\
          0e0000000000008208051094bbc7ed0e1a04080010000000"
@@ -354,8 +350,8 @@ fn torn_tail_is_repaired_on_a_full_disk() {
     let mut bytes = disk.bytes(&first_segment());
     bytes[2000] = 1;
     disk.put(&first_segment(), &bytes);
-    let full = FullDisk(disk.clone());
-    let recovered = recover(full, options(4096)).unwrap();
+    disk.fill();
+    let recovered = reopen(&disk, 4096).unwrap();
     let repair = recovered.repair.unwrap();
     assert_eq!((repair.copy, indexes(&recovered.entries)), (None, vec![1]));
     assert!(
@@ -363,46 +359,4 @@ fn torn_tail_is_repaired_on_a_full_disk() {
             .iter()
             .all(|&byte| byte == 0)
     );
-}
-
-/// A disk on which creating a file always fails for lack of space.
-#[derive(Clone, Debug)]
-struct FullDisk(TestDisk);
-
-impl Disk for FullDisk {
-    type File = <TestDisk as Disk>::File;
-
-    fn list(&self, directory: &str) -> Result<Vec<String>, crate::disk::DiskError> {
-        self.0.list(directory)
-    }
-
-    fn make_directory(&mut self, directory: &str) -> Result<(), crate::disk::DiskError> {
-        self.0.make_directory(directory)
-    }
-
-    fn create(&mut self, path: &str, _: u64) -> Result<Self::File, crate::disk::DiskError> {
-        let (path, message) = (path.to_owned(), "no space left".to_owned());
-        Err(crate::disk::DiskError {
-            operation: "create",
-            path,
-            kind: DiskErrorKind::Full,
-            message,
-        })
-    }
-
-    fn open(&mut self, path: &str) -> Result<Self::File, crate::disk::DiskError> {
-        self.0.open(path)
-    }
-
-    fn rename(&mut self, from: &str, to: &str) -> Result<(), crate::disk::DiskError> {
-        self.0.rename(from, to)
-    }
-
-    fn remove(&mut self, path: &str) -> Result<(), crate::disk::DiskError> {
-        self.0.remove(path)
-    }
-
-    fn sync_directory(&mut self, directory: &str) -> Result<(), crate::disk::DiskError> {
-        self.0.sync_directory(directory)
-    }
 }

@@ -10,11 +10,10 @@ use quorate_proto::raftpb::Entry;
 
 use super::*;
 use crate::boundary::Write;
-use crate::checkpoint::crash_disk::contents;
 use crate::checkpoint::{DATABASE, Job};
 use crate::mvcc::{Row, Store};
+use crate::testing::{Random, TestDisk, contents};
 use crate::types::{ClusterId, Index, LeaseId, MemberId, Revision};
-use crate::wal::tests::disk::{Random, TestDisk};
 use crate::wal::{Metadata, Wal};
 use crate::{apply, lease};
 

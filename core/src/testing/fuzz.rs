@@ -4,22 +4,17 @@
 //! A target panics when a property is violated, and the code under test must never panic. All files
 //! are in memory, so a run takes microseconds.
 
-#[path = "../tests/node/memory_disk.rs"]
-mod memory_disk;
-
 use bytes::Bytes;
 use prost::Message;
-use quorate_core::boundary::Write;
-use quorate_core::checkpoint::bolt::{Bucket, Database, Item, MemoryFile as MemoryImage};
-use quorate_core::checkpoint::{DatabaseError, load, write_database};
-use quorate_core::disk::{Disk, DiskFile};
-use quorate_core::types::WriteNumber;
-use quorate_core::wal::{Options, WalError, recover};
 use quorate_proto::raftpb::{ConfChange, Entry, HardState};
 use quorate_proto::walpb::Record;
 use quorate_proto::{etcdserverpb, raftpb};
 
-use self::memory_disk::MemoryDisk;
+use super::TestDisk;
+use crate::boundary::Write;
+use crate::checkpoint::bolt::{Bucket, Database, Item, MemoryFile, fix_meta_checksums};
+use crate::checkpoint::{DatabaseError, load, write_database};
+use crate::wal::{Options, WalError, recover};
 
 /// Recovers a WAL from arbitrary segment files. A WAL that is accepted must be consistent and must
 /// accept a further append.
@@ -28,21 +23,18 @@ use self::memory_disk::MemoryDisk;
 /// input = flags, then segments: first index, length u16, bytes
 /// flags   bit 0: fix the checksums, so that the fuzzer reaches the record contents
 /// ```
-pub(crate) fn wal_recover(input: &[u8]) {
+pub fn wal_recover(input: &[u8]) {
     let Some((&flags, mut rest)) = input.split_first() else {
         return;
     };
-    let mut disk = MemoryDisk::default();
+    let disk = TestDisk::default();
     let mut checksum = 0;
     for sequence in 0.. {
         let Some((&[first, low, high], after)) = rest.split_first_chunk() else {
             break;
         };
-        let (segment, after) = after.split_at(
-            after
-                .len()
-                .min(usize::from(u16::from_le_bytes([low, high]))),
-        );
+        let length = usize::from(u16::from_le_bytes([low, high]));
+        let (segment, after) = after.split_at(length.min(after.len()));
         rest = after;
         let bytes = if flags & 1 == 0 {
             segment.to_vec()
@@ -50,70 +42,51 @@ pub(crate) fn wal_recover(input: &[u8]) {
             with_valid_checksums(segment, &mut checksum)
         };
         let path = format!("member/wal/{sequence:016x}-{first:016x}.wal");
-        let file = disk.create(&path, bytes.len() as u64);
-        file.and_then(|mut file| file.write_at(0, &bytes))
-            .expect("the in-memory disk accepts every write");
+        disk.put(&path, &bytes);
     }
+    check_wal_recovery(disk, 1 << 14);
+}
+
+/// Asserts that recovery either rejects the WAL on `disk`, or returns a consistent one that accepts
+/// a further append.
+pub(crate) fn check_wal_recovery(disk: TestDisk, segment_bytes: u64) {
     let options = Options {
-        segment_bytes: 1 << 14,
+        segment_bytes,
         ..Options::default()
     };
-    let mut recovered = match recover(disk.clone(), options.clone()) {
+    let recovered = match recover(disk.clone(), options.clone()) {
         Ok(recovered) => recovered,
-        Err(WalError::Disk(error)) => panic!("the in-memory disk never fails: {error}"),
+        Err(WalError::Disk(error)) => panic!("no disk fault was injected: {error}"),
         Err(WalError::Absent(_) | WalError::Damaged(_)) => return,
     };
-    let snapshot_index = recovered
-        .snapshots
-        .last()
-        .expect("a WAL starts with a snapshot record")
-        .index;
-    let mut expected = recovered.entries.clone();
-    for (index, entry) in (snapshot_index.0..).skip(1).zip(&expected) {
+    let (mut wal, mut entries) = (recovered.wal, recovered.entries);
+    let snapshot_index = recovered.snapshots.last().unwrap().index.0;
+    for (index, entry) in (snapshot_index..).skip(1).zip(&entries) {
         assert_eq!(entry.index, index, "recovered entries have a gap");
     }
-    let last = recovered.wal.last_index();
-    assert_eq!(
-        expected
-            .last()
-            .map_or(snapshot_index.0, |entry| entry.index),
-        last.0
-    );
+    let last = wal.last_index();
+    assert_eq!(entries.last().map_or(snapshot_index, |it| it.index), last.0);
     assert!(recovered.hard_state.commit <= last.0);
     if last.next() == last {
         return;
     }
-    expected.push(Entry::normal(
-        u64::MAX,
-        last.next().0,
-        Bytes::from_static(b"next"),
-    ));
+
+    let next = Entry::normal(u64::MAX, last.next().0, Bytes::from_static(b"next"));
+    entries.push(next.clone());
     let write = Write {
-        number: WriteNumber(1),
-        entries: expected[expected.len() - 1..].to_vec(),
-        hard_state: None,
-        snapshot: None,
-        must_sync: true,
+        entries: vec![next],
         ..Write::default()
     };
-    recovered
-        .wal
-        .append(&write)
-        .expect("a recovered WAL accepts appends");
-    recovered
-        .wal
-        .sync()
-        .expect("the in-memory disk never fails");
-    drop(recovered);
-    let reopened =
-        recover(disk, options).expect("a recovered and synced WAL can be recovered again");
-    assert_eq!(reopened.entries, expected);
-    assert_eq!(reopened.repair, None);
+    wal.append(&write).expect("a recovered WAL accepts appends");
+    wal.sync().unwrap();
+    drop(wal);
+    let reopened = recover(disk, options).expect("the WAL can be recovered again");
+    assert_eq!((reopened.entries, reopened.repair), (entries, None));
 }
 
 /// Parses arbitrary bytes as a checkpoint. Parsing must terminate, a file that passes the integrity
 /// check must be readable, and its rows must survive a round trip.
-pub(crate) fn image(input: &[u8]) {
+pub fn image(input: &[u8]) {
     let mut bytes = input.to_vec();
     fix_meta_checksums(&mut bytes);
     for bytes in [Bytes::copy_from_slice(input), Bytes::from(bytes)] {
@@ -129,15 +102,11 @@ pub(crate) fn image(input: &[u8]) {
         let Ok(rows) = loaded.rows.collect::<Result<Vec<_>, _>>() else {
             continue;
         };
-        let file = MemoryImage::default();
+        let file = MemoryFile::default();
         let (file, _) = write_database(file, &loaded.contents, rows.iter().cloned())
             .expect("a loaded checkpoint can be written");
         let reloaded = load(file.0.into()).expect("a rewritten checkpoint can be loaded");
-        let reloaded_rows: Vec<_> = reloaded
-            .rows
-            .collect::<Result<_, _>>()
-            .expect("the rows of a rewritten checkpoint are valid");
-        assert_eq!(rows, reloaded_rows);
+        assert_eq!(reloaded.rows.collect::<Result<Vec<_>, _>>(), Ok(rows));
     }
 }
 
@@ -152,24 +121,9 @@ fn walk(bucket: &Bucket, depth: usize) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-/// Fixes the checksums of both bbolt meta pages, so that the fuzzer reaches the data pages.
-fn fix_meta_checksums(bytes: &mut [u8]) {
-    for page in [0, 4096] {
-        let Some(meta) = bytes.get_mut(page + 16..page + 80) else {
-            continue;
-        };
-        let sum = meta[..56]
-            .iter()
-            .fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
-                (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-            });
-        meta[56..].copy_from_slice(&sum.to_le_bytes());
-    }
-}
-
 /// Decodes the input as each message type found in Raft entries and peer traffic. Every message
 /// that decodes must survive a round trip.
-pub(crate) fn raft_entry(input: &[u8]) {
+pub fn raft_entry(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     if let Some(entry) = round_trip::<Entry>(bytes.clone()) {
         let _ = entry.kind();
