@@ -67,7 +67,8 @@ pub(crate) mod museum {
 
 #[rustfmt::skip]
 pub(crate) mod mvcc {
-    #[doc(hidden)] pub use crate::mvcc::PriorityBoost as Hurry;
+    /// Hooks that used to raise a reader's thread priority. They are never called.
+    #[doc(hidden)] #[derive(Clone, Copy, Debug)] pub struct Hurry { pub begin: fn(), pub end: fn() }
     #[doc(hidden)] pub use crate::mvcc::Compressor as Packer;
     #[doc(hidden)] pub use crate::mvcc::COMPRESSION_BACKLOG_BYTES_MAX as UNPACKED_BYTES_MAX;
 }
@@ -156,7 +157,8 @@ impl crate::mvcc::View {
     #[doc(hidden)] pub fn is_telling_at(&self, revision: crate::types::Revision) -> bool { self.is_hash_comparable_at(revision) }
     #[doc(hidden)] pub fn packer(&self) -> crate::mvcc::Compressor { self.compressor() }
     #[doc(hidden)] pub fn rot_borrowed(&self, path: &str, random_below: impl FnMut(usize) -> usize) -> bool { self.corrupt_file_backed_value(path, random_below) }
-    #[doc(hidden)] pub fn set_hurry(&self, boost: crate::mvcc::PriorityBoost) { self.set_priority_boost(boost) }
+    /// Does nothing: the store no longer changes thread priorities.
+    #[doc(hidden)] pub fn set_hurry(&self, _: crate::mvcc::Hurry) {}
 }
 
 #[rustfmt::skip]

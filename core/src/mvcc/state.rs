@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use bytes::Bytes;
 
@@ -14,7 +14,6 @@ use super::HashKv;
 use super::arena::{Arena, Lane, Location, NewRow};
 use super::history::History;
 use super::index::{Index, IndexPosition};
-use super::priority_boost::{BoostedGuard, PriorityBoost};
 use super::record::{self, Fields};
 use super::stored_record::StoredRecord;
 use super::streaming::Registry;
@@ -66,8 +65,6 @@ pub(super) struct Shared {
     turnstile: RwLock<()>,
     /// Whether the writer is waiting for `state`. Readers skip `turnstile` when this is false.
     is_writer_waiting: AtomicBool,
-    /// Hooks that raise the priority of readers and background threads while they hold `state`.
-    pub(super) priority_boost: OnceLock<PriorityBoost>,
     /// The number of pins at each revision. A reader pins its revision to keep compaction from
     /// removing rows while it does not hold the lock.
     pins: RwLock<BTreeMap<i64, usize>>,
@@ -86,7 +83,6 @@ impl Shared {
             state: RwLock::new(state),
             turnstile: RwLock::default(),
             is_writer_waiting: AtomicBool::new(false),
-            priority_boost: OnceLock::new(),
             pins: RwLock::default(),
             streams: Registry::default(),
             revision,
@@ -94,13 +90,11 @@ impl Shared {
         }
     }
 
-    pub(super) fn read(&self) -> BoostedGuard<RwLockReadGuard<'_, State>> {
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, State> {
         if self.is_writer_waiting.load(Ordering::Relaxed) {
             drop(self.turnstile.read());
         }
-        BoostedGuard::acquire(self.priority_boost.get(), || {
-            self.state.read().expect("no writer has panicked")
-        })
+        self.state.read().expect("no writer has panicked")
     }
 
     /// Acquires the write lock for the store's writer. Waits only for current readers; new readers
@@ -118,10 +112,8 @@ impl Shared {
     }
 
     /// Acquires the write lock for background work, without taking priority over new readers.
-    pub(super) fn write_background(&self) -> BoostedGuard<RwLockWriteGuard<'_, State>> {
-        BoostedGuard::acquire(self.priority_boost.get(), || {
-            self.state.write().expect("no writer has panicked")
-        })
+    pub(super) fn write_background(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().expect("no writer has panicked")
     }
 
     /// Publishes the current and compact revisions to lock-free readers. Call it under the write

@@ -10,7 +10,6 @@ use super::arena::batch::RowBatch;
 use super::compressor::{Compressor, VALUE_BYTES_MIN};
 use super::listing::Listing;
 use super::offload::OffloadHandle;
-use super::priority_boost::PriorityBoost;
 use super::range::{self, TotalCount};
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
@@ -179,12 +178,6 @@ impl View {
     /// few microseconds.
     pub fn has_out_of_line_values(&self) -> bool {
         self.shared.read().arena.has_out_of_line_values
-    }
-
-    /// Installs hooks that raise the priority of threads while they hold the store's lock. Only the
-    /// first call has an effect.
-    pub fn set_priority_boost(&self, boost: PriorityBoost) {
-        let _ = self.shared.priority_boost.set(boost);
     }
 
     /// Returns a compressor for this store's large values.
