@@ -11,7 +11,7 @@ use super::ROOT;
 use super::ranges::KeyRanges;
 use crate::checkpoint::AuthContents;
 use crate::error::RequestError;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 
 /// The user who sent a request, and the auth revision at which the credentials were verified. The
 /// default value is an anonymous caller.
@@ -51,28 +51,14 @@ pub(super) enum Access {
 
 impl Rules {
     pub(super) fn restore(contents: AuthContents) -> Self {
-        let AuthContents {
-            enabled,
-            revision,
-            users,
+        let by_name = |role: Role| (role.name.clone(), Arc::new(role));
+        let roles = contents.roles.into_iter().map(by_name).collect();
+        Self {
+            enabled: contents.enabled,
+            revision: contents.revision,
+            users: accounts(contents.users, &roles),
             roles,
-        } = contents;
-        let mut rules = Self {
-            enabled,
-            revision,
-            users: BTreeMap::new(),
-            roles: roles
-                .into_iter()
-                .map(|role| (role.name.clone(), Arc::new(role)))
-                .collect(),
-        };
-        let unmerged = !users.is_empty() && museum::strikes(Bug::PermissionsUnmerged);
-        let roles = unmerged.then(|| std::mem::take(&mut rules.roles));
-        for user in users {
-            rules.put_user(user);
         }
-        rules.roles.extend(roles.into_iter().flatten());
-        rules
     }
 
     pub(super) fn export(&self) -> AuthContents {
@@ -249,6 +235,13 @@ impl Account {
             user,
         }
     }
+}
+
+/// Builds the account of each user, by name.
+fn accounts(users: Vec<User>, roles: &BTreeMap<Bytes, Arc<Role>>) -> BTreeMap<Bytes, Arc<Account>> {
+    failpoint!(PermissionsUnmerged if !users.is_empty() => let roles = &BTreeMap::new());
+    let account = |user: User| (user.name.clone(), Arc::new(Account::new(user, roles)));
+    users.into_iter().map(account).collect()
 }
 
 /// Returns whether `user` holds `role`. Requires `user.roles` to be sorted.

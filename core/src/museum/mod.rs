@@ -12,7 +12,11 @@ mod failpoint;
 #[cfg(feature = "museum")]
 mod mutants;
 #[cfg(feature = "museum")]
+pub(crate) mod storage;
+#[cfg(feature = "museum")]
 mod switch;
+#[cfg(feature = "museum")]
+pub(crate) mod watch;
 
 #[cfg(feature = "museum")]
 pub use crate::compat::museum::*;

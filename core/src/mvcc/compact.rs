@@ -22,7 +22,7 @@ use super::hash::Hasher;
 use super::state::{CompactionHash, Shared, State};
 use super::store::Store;
 use crate::error::RequestError;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::types::Revision;
 
 /// The maximum number of rows moved per lock acquisition.
@@ -264,8 +264,8 @@ fn mark_leaf(
         if row.is_none() {
             continue;
         }
-        let is_kept = !row.is_tombstone()
-            || arena.main(row) == compacted && !museum::strikes(Bug::DeletionAtBoundaryCompacted);
+        let is_kept = !row.is_tombstone() || arena.main(row) == compacted;
+        failpoint!(DeletionAtBoundaryCompacted if is_kept && row.is_tombstone() => let is_kept = false);
         if is_kept {
             arena.mark_kept(row);
             arena.set_previous(row, Location::NONE);

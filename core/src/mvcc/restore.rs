@@ -17,7 +17,7 @@ use super::index::{Index, SortableRow};
 use super::record;
 use super::store::Store;
 use super::stored_record::StoredRecord;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::types::{LeaseId, Revision};
 
 /// The maximum number of radix sort passes, each over 16 key bytes. Remaining ties are resolved by
@@ -77,9 +77,8 @@ impl Store {
         scheduled: Option<Revision>,
         finished: Option<Revision>,
     ) -> Result<Restored, RestoreError<E>> {
-        let is_lost =
-            scheduled.or(finished).is_some() && museum::strikes(Bug::LoneDeletionUnindexed);
-        let finished = finished.filter(|_| !is_lost);
+        failpoint!(let bug = hook storage::LostIndex::after(scheduled.or(finished)));
+        failpoint!(let finished = hook storage::LostIndex::forget(bug, finished));
         let mut store = Self::new();
         let mut state = store.shared.write();
         let mut unsorted = UnsortedRows::default();
@@ -91,10 +90,7 @@ impl Store {
             if (main, sub) <= last || i32::try_from(sub).is_err() {
                 return Err(RestoreError::Disordered { main, sub });
             }
-            let is_boundary_tombstone = row.tombstone && finished == Some(Revision(main));
-            if is_boundary_tombstone && museum::strikes(Bug::RevisionFromRows) {
-                continue;
-            }
+            failpoint!(RevisionFromRows if row.tombstone && finished == Some(Revision(main)) => continue);
             last = (main, sub);
             let fields =
                 record::parse(&row.key_value).ok_or(RestoreError::Damaged { main, sub })?;
@@ -111,12 +107,8 @@ impl Store {
         }
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
-        let mut newest = link_versions(&mut state.arena, rows, prefix_len);
-        if is_lost {
-            newest.retain(|SortableRow { row, .. }| {
-                !row.is_tombstone() || !state.arena.previous(*row).is_none()
-            });
-        }
+        let newest = link_versions(&mut state.arena, rows, prefix_len);
+        failpoint!(let newest = hook storage::LostIndex::omit(bug, newest, |it| it.row.is_tombstone() && state.arena.previous(it.row).is_none()));
         state.index = Index::build(&state.arena, &newest, prefix_len);
         let leased_keys = leased_keys(&state.arena, &newest, leased);
 
@@ -127,16 +119,10 @@ impl Store {
         state.floor = state.compacted;
         // Compaction may have removed the newest row if it was a tombstone, so the compact
         // revisions are also lower bounds on the current revision.
-        let known = [
-            1,
-            last.0,
-            number(finished).unwrap_or(0),
-            number(scheduled).unwrap_or(0),
-        ];
-        state.revision = known.into_iter().max().expect("the array is not empty");
-        if state.revision > last.0.max(1) && museum::strikes(Bug::RevisionFromRows) {
-            state.revision = last.0.max(1);
-        }
+        let compaction = number(finished.max(scheduled)).unwrap_or(0);
+        let from_rows = last.0.max(1);
+        state.revision = from_rows.max(compaction);
+        failpoint!(RevisionFromRows if compaction > from_rows => state.revision = from_rows);
         let unfinished = number(scheduled).filter(|scheduled| *scheduled > state.compacted);
         let job = unfinished.map(|revision| compact::begin(&mut state, revision, false));
         store.shared.publish(&state);

@@ -16,18 +16,18 @@ const SPAN_BYTES_MAX: u64 = 64 * 1024;
 
 /// The position of a frame in the WAL, with the CRC state needed to start decoding there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Position {
+pub(crate) struct Position {
     /// The sequence number of the segment.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// The frame's byte offset in the segment.
-    pub(super) offset: u64,
+    pub(crate) offset: u64,
     /// The running CRC before the frame.
     pub(super) checksum: u32,
 }
 
 /// Consecutive entries of one term in one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(crate) struct Span {
     /// The index of the first entry.
     pub(super) first: Index,
     /// The index of the last valid entry. The segment may hold later entries that were overwritten.
@@ -35,12 +35,12 @@ pub(super) struct Span {
     /// The term of every entry in the span.
     pub(super) term: Term,
     /// The position of the first entry's frame.
-    pub(super) position: Position,
+    pub(crate) position: Position,
 }
 
 /// Maps Raft log indexes to their terms and WAL positions.
 #[derive(Clone, Debug, Default)]
-pub(super) struct EntryIndex {
+pub(crate) struct EntryIndex {
     /// The spans, sorted by index and without gaps.
     spans: Vec<Span>,
     /// The snapshot or purged entry that precedes the first span, if known.
@@ -68,7 +68,7 @@ pub(super) enum Misplaced {
 
 impl EntryIndex {
     /// Returns the first and last index, or `None` if there are no entries.
-    pub(super) fn range(&self) -> Option<(Index, Index)> {
+    pub(crate) fn range(&self) -> Option<(Index, Index)> {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
@@ -102,7 +102,7 @@ impl EntryIndex {
 
     /// Returns the span that contains `index` and all later spans, or nothing if no span contains
     /// it.
-    pub(super) fn spans_from(&self, index: Index) -> &[Span] {
+    pub(crate) fn spans_from(&self, index: Index) -> &[Span] {
         match self.count_leading(|span| span.last < index) {
             at if self.spans.get(at).is_some_and(|span| span.first <= index) => &self.spans[at..],
             _ => &[],

@@ -36,14 +36,12 @@
 mod closed;
 mod error;
 mod frame;
-mod log;
+pub(crate) mod log;
 mod read;
 mod record;
 mod recover;
-#[cfg(feature = "museum")]
-mod rewriting;
 mod scan;
-mod segment;
+pub(crate) mod segment;
 mod skip;
 pub use crate::compat::wal::*;
 #[cfg(test)]

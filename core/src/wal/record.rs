@@ -25,7 +25,7 @@ use quorate_proto::walpb;
 use super::error::{Damage, WalError};
 use super::frame::{self, LENGTH_BYTES};
 use crate::boundary::SnapshotRecord;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 
 /// The maximum length of a protobuf varint.
 const VARINT_BYTES_MAX: usize = 10;
@@ -249,12 +249,11 @@ pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(RecordBody,
             format!("a record of type {}", record.r#type),
         ));
     };
-    let next = crc32c::crc32c_append(checksum, &data);
-    if next != record.crc && !museum::strikes(Bug::ChecksumIgnored) {
-        return Err(Mismatch::new(
-            format!("checksum {next:08x}"),
-            format!("checksum {:08x}", record.crc),
-        ));
+    let (next, stored) = (crc32c::crc32c_append(checksum, &data), record.crc);
+    failpoint!(ChecksumIgnored if next != stored => let stored = next);
+    if next != stored {
+        let expected = format!("checksum {next:08x}");
+        return Err(Mismatch::new(expected, format!("checksum {stored:08x}")));
     }
     let content = match record.r#type {
         walpb::Record::METADATA => RecordBody::Metadata(data),

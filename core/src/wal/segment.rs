@@ -12,15 +12,15 @@ use crate::types::Index;
 
 /// One WAL file. It stays open, and therefore locked, until it is purged or the WAL is closed.
 #[derive(Debug)]
-pub(super) struct Segment<F> {
+pub(crate) struct Segment<F> {
     /// The segment's sequence number, starting at 0.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// The first entry index, according to the file name.
     pub(super) first: Index,
     pub(super) path: String,
-    pub(super) file: F,
+    pub(crate) file: F,
     /// The total size of the written frames in bytes. The rest of the file is zeros.
-    pub(super) length: u64,
+    pub(crate) length: u64,
     /// The file content from the last read, and the segment's `length` at that time. `None` once
     /// released.
     pub(super) cached: Option<(Content, usize)>,

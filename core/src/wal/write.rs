@@ -12,7 +12,7 @@ use super::segment::{self, Segment};
 use super::{Metadata, Options};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error};
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::types::{Index, Term};
 
 /// The file name of the segment that the driver preallocates in the background.
@@ -379,9 +379,7 @@ impl<D: Disk> Wal<D> {
     }
 
     fn active(&self) -> &Segment<D::File> {
-        self.segments
-            .last()
-            .expect("a WAL has at least one segment")
+        self.segments.last().expect("a WAL has a segment")
     }
 
     /// Returns the offset of the next frame in the active segment.
@@ -393,12 +391,8 @@ impl<D: Disk> Wal<D> {
         if self.encoder.frames().is_empty() {
             return Ok(());
         }
-        let segment = self
-            .segments
-            .last_mut()
-            .expect("a WAL has at least one segment");
-        #[cfg(feature = "museum")]
-        segment.rewrite_tail(&self.log)?;
+        let segment = self.segments.last_mut().expect("a WAL has a segment");
+        failpoint!(hook storage::rewrite_tail(segment, &self.log)?);
         segment
             .file
             .write_at(segment.length, self.encoder.frames())?;
@@ -412,15 +406,10 @@ impl<D: Disk> Wal<D> {
     fn try_sync(&mut self) -> Result<(), WalError> {
         self.try_flush()?;
         if self.dirty {
-            let segment = self
-                .segments
-                .last_mut()
-                .expect("a WAL has at least one segment");
+            let segment = self.segments.last_mut().expect("a WAL has a segment");
             let synced = segment.file.sync();
-            match synced {
-                Err(_) if museum::strikes(Bug::FailedSyncRepeated) => segment.file.sync()?,
-                synced => synced?,
-            }
+            failpoint!(FailedSyncRepeated if synced.is_err() => let synced = segment.file.sync());
+            synced?;
             self.dirty = false;
             self.crc_due = true;
         }
@@ -442,13 +431,7 @@ impl<D: Disk> Wal<D> {
         let sequence = self.active().sequence + 1;
         let first = self.log.last().next();
         let path = self.options.path(&segment::name(sequence, first));
-        let file = match self.activate_spare(&path)? {
-            Some(file) => file,
-            None => self.create_segment(&path)?,
-        };
-        if !museum::strikes(Bug::SegmentNameUnsynced) {
-            self.disk.sync_directory(&self.options.directory)?;
-        }
+        let file = self.add_segment_file(&path)?;
         let length = self.encoder.frames().len() as u64;
         self.encoder.clear();
         self.crc_due = false;
@@ -462,6 +445,17 @@ impl<D: Disk> Wal<D> {
             cached: None,
         });
         Ok(())
+    }
+
+    /// Durably creates the file of the segment `path`, with the buffered frames as its header.
+    fn add_segment_file(&mut self, path: &str) -> Result<D::File, DiskError> {
+        let file = match self.activate_spare(path)? {
+            Some(file) => file,
+            None => self.create_segment(path)?,
+        };
+        failpoint!(SegmentNameUnsynced => return Ok(file));
+        self.disk.sync_directory(&self.options.directory)?;
+        Ok(file)
     }
 
     /// Turns the preallocated file into the segment `path`, if there is such a file.

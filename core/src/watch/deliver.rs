@@ -4,7 +4,6 @@
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
 use super::*;
-use crate::museum::{self, Bug};
 
 impl Hub {
     /// Returns the stream's next response, if any. Call this only while the client can accept more,
@@ -50,8 +49,7 @@ impl Hub {
         if self.pending == 0 {
             self.recent.clear();
         }
-        #[cfg(feature = "museum")]
-        self.inject_snapshot_bugs();
+        failpoint!(hook watch::mishandle_snapshot(self));
         let first = self.revision + 1;
         let (rows, next) = events::read_revisions(view, first, target, ADVANCE_ROWS_MAX);
         let pinned = self
@@ -154,10 +152,7 @@ impl Hub {
         let bytes_max = RECENT_BYTES_MAX.min(cache_bytes);
         let number = self.recent.push(event, previous, bytes_max);
         for key in recipients {
-            let watcher = self
-                .watchers
-                .get_mut(&key)
-                .expect("an indexed watcher exists");
+            let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
             let WatchState::Live(pending) = &mut watcher.state else {
                 panic!("an indexed watcher is live")
             };
@@ -173,8 +168,8 @@ impl Hub {
 
     /// Demotes a live watcher to the behind state, in which it reads the history from revision
     /// `next`.
-    pub(super) fn fall_behind(&mut self, key: WatcherKey, next: i64) {
-        let watcher = self.watchers.get_mut(&key).expect("a live watcher exists");
+    pub(crate) fn fall_behind(&mut self, key: WatcherKey, next: i64) {
+        let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Live(pending) = &watcher.state else {
             panic!("only a live watcher falls behind")
         };
@@ -184,11 +179,8 @@ impl Hub {
     }
 
     /// Adds the watcher to its stream's output queue, unless it is already queued.
-    pub(super) fn queue(&mut self, key: WatcherKey) {
-        let watcher = self
-            .watchers
-            .get_mut(&key)
-            .expect("only a watcher that exists is queued");
+    pub(crate) fn queue(&mut self, key: WatcherKey) {
+        let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         if !watcher.queued {
             watcher.queued = true;
             let id = watcher.stream;
@@ -217,10 +209,7 @@ impl Hub {
             );
             watch_id = watcher.id;
         }
-        Some(pb::WatchResponse {
-            watch_id,
-            ..with_revision(revision)
-        })
+        Some(watch_response(watch_id, revision))
     }
 
     /// Builds the next response for a dequeued watcher, if any, and requeues the watcher if it has
@@ -243,14 +232,8 @@ impl Hub {
             },
             _ => None,
         };
-        let watcher = self
-            .watchers
-            .get_mut(&key)
-            .expect("serving does not remove the watcher");
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("serving does not close the stream");
+        let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
+        let stream = self.streams.get_mut(&id).expect("the stream is open");
         if let Some(next) = watcher.next_revision() {
             watcher.queued = true;
             stream.requeue(key, next);
@@ -273,10 +256,7 @@ impl Hub {
         view: &View,
         rows_left: &mut usize,
     ) -> Option<pb::WatchResponse> {
-        let watcher = self
-            .watchers
-            .get_mut(&key)
-            .expect("the watcher being served exists");
+        let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Live(pending) = &mut watcher.state else {
             panic!("only a live watcher has pending events")
         };
@@ -303,11 +283,10 @@ impl Hub {
             pending.pop_front();
             self.pending -= 1;
         }
-        let revision = batch.last_revision;
+
         Some(pb::WatchResponse {
-            watch_id: watcher.id,
             events: batch.events,
-            ..with_revision(revision)
+            ..watch_response(watcher.id, batch.last_revision)
         })
     }
 
@@ -320,10 +299,7 @@ impl Hub {
         view: &View,
         rows_left: &mut usize,
     ) -> Option<pb::WatchResponse> {
-        let watcher = self
-            .watchers
-            .get_mut(&key)
-            .expect("the watcher being served exists");
+        let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Behind(first) = watcher.state else {
             panic!("only a watcher that is behind catches up")
         };
@@ -333,17 +309,14 @@ impl Hub {
         // Check the compact revision after reading, to detect a compaction that raced with the
         // read.
         let compacted = view.compact_revision().0;
-        if first < compacted && !museum::strikes(Bug::SlowWatchSkips) {
+        failpoint!(SlowWatchSkips if first < compacted => let compacted = first);
+        if first < compacted {
             watcher.state = WatchState::Compacted;
             self.compacted += 1;
-            let canceled = pb::WatchResponse {
-                watch_id: watcher.id,
-                canceled: true,
-                ..with_revision(0)
-            };
             return Some(pb::WatchResponse {
+                canceled: true,
                 compact_revision: compacted,
-                ..canceled
+                ..watch_response(watcher.id, 0)
             });
         }
         let mut batch = Batch::new(self.config.response_bytes_max);
@@ -362,9 +335,7 @@ impl Hub {
             }
             batch.add(main, event);
         }
-        if next > first + 1 && next <= last && museum::strikes(Bug::RevisionDeliveredTwice) {
-            next -= 1;
-        }
+        failpoint!(RevisionDeliveredTwice if next > first + 1 && next <= last => next -= 1);
         watcher.state = WatchState::Behind(next);
         let watch_id = watcher.id;
         if next > self.revision {
@@ -373,9 +344,8 @@ impl Hub {
         // The header revision is the last one that this watch has fully delivered. etcd reports the
         // store's revision instead, which makes a client that resumes from the header skip events.
         let response = pb::WatchResponse {
-            watch_id,
             events: batch.events,
-            ..with_revision(next - 1)
+            ..watch_response(watch_id, next - 1)
         };
         (!response.events.is_empty()).then_some(response)
     }

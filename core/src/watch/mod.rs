@@ -29,8 +29,6 @@
 
 mod deliver;
 mod events;
-#[cfg(feature = "museum")]
-mod injected_bugs;
 #[cfg(test)]
 mod model;
 mod ranges;
@@ -38,7 +36,7 @@ mod stream;
 pub use crate::compat::watch::*;
 #[cfg(test)]
 mod tests;
-mod watcher;
+pub(crate) mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -47,6 +45,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::error::RequestError;
+use crate::museum::failpoint;
 use crate::mvcc::{Pin, StoredRow, View};
 use crate::types::Time;
 
@@ -101,13 +100,13 @@ pub struct HubConfig {
 pub struct Hub {
     config: HubConfig,
     streams: BTreeMap<StreamId, Stream>,
-    watchers: BTreeMap<WatcherKey, Watcher>,
+    pub(crate) watchers: BTreeMap<WatcherKey, Watcher>,
     /// The live watchers, indexed by key range.
-    index: WatcherIndex,
+    pub(crate) index: WatcherIndex,
     /// The last revision whose events have been dispatched to live watchers.
-    revision: i64,
+    pub(crate) revision: i64,
     /// Protects the rows after `revision` from compaction while there are live watchers.
-    pin: Option<Pin>,
+    pub(crate) pin: Option<Pin>,
     /// Whether the store is known to have revisions that have not been dispatched yet.
     lagging: bool,
     recent: EventCache,
@@ -351,10 +350,7 @@ impl Hub {
         let Some(keys) = KeyRange::parse(&request.key, &request.range_end) else {
             return self.reject(id, EMPTY_RANGE, view);
         };
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("the caller checked that the stream is open");
+        let stream = self.stream_mut(id);
         let Some(watch_id) = stream.allocate_id(request.watch_id) else {
             return self.reject(id, DUPLICATE_ID, view);
         };
@@ -367,38 +363,30 @@ impl Hub {
         self.watchers_created += 1;
         self.watchers
             .insert(key, Watcher::new(id, watch_id, keys, request, current));
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("the caller checked that the stream is open");
+        let stream = self.stream_mut(id);
         stream.watches.insert(watch_id, key);
         if request.progress_notify {
             stream.progress_watches += 1;
             self.schedule_tick(now, id);
         }
         let created = pb::WatchResponse {
-            watch_id,
             created: true,
-            ..with_revision(current)
+            ..watch_response(watch_id, current)
         };
         self.enqueue(id, QueueItem::Control(Box::new(created)));
         self.sync_or_queue(key);
     }
 
     fn cancel(&mut self, id: StreamId, watch_id: i64, view: &View) {
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("the caller checked that the stream is open");
+        let stream = self.stream_mut(id);
         let Some(key) = stream.watches.remove(&watch_id) else {
             return;
         };
         let watcher = self.remove_watcher(key);
-        stream_of(&mut self.streams, id).progress_watches -= usize::from(watcher.progress_notify);
+        self.stream_mut(id).progress_watches -= usize::from(watcher.progress_notify);
         let canceled = pb::WatchResponse {
-            watch_id,
             canceled: true,
-            ..with_revision(view.revision().0)
+            ..watch_response(watch_id, view.revision().0)
         };
         self.enqueue(id, QueueItem::Control(Box::new(canceled)));
     }
@@ -407,8 +395,7 @@ impl Hub {
     /// stream's watches are synced, and otherwise sends no response.
     fn request_progress(&mut self, id: StreamId, view: &View) {
         self.dispatch_new_revisions(view);
-        #[cfg(feature = "museum")]
-        self.inject_early_progress(id, view);
+        failpoint!(hook watch::send_early_progress(self, id, view));
         let stream = &self.streams[&id];
         let is_synced = |key: &WatcherKey| {
             let watcher = &self.watchers[key];
@@ -429,20 +416,16 @@ impl Hub {
 
     fn reject(&mut self, id: StreamId, reason: &str, view: &View) {
         let rejected = pb::WatchResponse {
-            watch_id: NO_WATCH,
             created: true,
             canceled: true,
             cancel_reason: reason.to_owned(),
-            ..with_revision(view.revision().0)
+            ..watch_response(NO_WATCH, view.revision().0)
         };
         self.enqueue(id, QueueItem::Control(Box::new(rejected)));
     }
 
     fn schedule_tick(&mut self, now: Time, id: StreamId) {
-        let stream = self
-            .streams
-            .get_mut(&id)
-            .expect("a stream with watches is open");
+        let stream = self.stream_mut(id);
         if stream.tick_at.is_none() {
             let at = stream.next_tick(now);
             stream.tick_at = Some(at);
@@ -453,17 +436,14 @@ impl Hub {
     /// Queues a progress notification for each `progress_notify` watch that has received no events
     /// since the last tick.
     fn tick(&mut self, now: Time, id: StreamId) {
-        let stream = stream_of(&mut self.streams, id);
+        let stream = self.stream_mut(id);
         stream.tick_at = None;
         if stream.progress_watches == 0 {
             return;
         }
         let keys: Vec<_> = stream.watches.values().copied().collect();
         for key in keys {
-            let watcher = self
-                .watchers
-                .get_mut(&key)
-                .expect("every watch of a stream has a watcher");
+            let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
             if !watcher.progress_notify {
                 continue;
             }
@@ -485,10 +465,7 @@ impl Hub {
 
     /// Removes a watcher from the hub and from the key index, and returns it.
     fn remove_watcher(&mut self, key: WatcherKey) -> Watcher {
-        let watcher = self
-            .watchers
-            .remove(&key)
-            .expect("every watch of a stream has a watcher");
+        let watcher = self.watchers.remove(&key).expect("the watcher exists");
         if let WatchState::Live(pending) = &watcher.state {
             self.pending -= pending.len();
             self.index.remove(&watcher.keys, key);
@@ -498,30 +475,32 @@ impl Hub {
     }
 
     fn enqueue(&mut self, id: StreamId, item: QueueItem) {
-        stream_of(&mut self.streams, id).push(item);
+        self.stream_mut(id).push(item);
         self.mark_ready(id);
     }
 
-    fn mark_ready(&mut self, id: StreamId) {
-        let stream = stream_of(&mut self.streams, id);
+    pub(crate) fn mark_ready(&mut self, id: StreamId) {
+        let stream = self.stream_mut(id);
         if !stream.is_ready {
             stream.is_ready = true;
             self.ready.push(id);
         }
     }
+
+    pub(crate) fn stream_mut(&mut self, id: StreamId) -> &mut Stream {
+        self.streams.get_mut(&id).expect("the stream is open")
+    }
 }
 
-fn stream_of(streams: &mut BTreeMap<StreamId, Stream>, id: StreamId) -> &mut Stream {
-    streams.get_mut(&id).expect("a watcher's stream is open")
-}
-
-fn with_revision(revision: i64) -> pb::WatchResponse {
+/// Returns a response without events or flags. On its own, this is a progress notification.
+pub(crate) fn watch_response(watch_id: i64, revision: i64) -> pb::WatchResponse {
     let header = pb::ResponseHeader {
         revision,
         ..pb::ResponseHeader::default()
     };
     pb::WatchResponse {
         header: Some(header),
+        watch_id,
         ..pb::WatchResponse::default()
     }
 }

@@ -13,7 +13,7 @@ use super::watcher::WatcherKey;
 
 /// The exclusive end of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RangeEnd {
+pub(crate) enum RangeEnd {
     /// The range ends just before this key.
     Excluded(Bytes),
     /// The range has no upper bound.
@@ -31,7 +31,7 @@ impl RangeEnd {
 
 /// The keys that a watcher observes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum KeyRange {
+pub(crate) enum KeyRange {
     /// A single key.
     Key(Bytes),
     /// A half-open range of keys.
@@ -63,7 +63,7 @@ impl KeyRange {
 
 /// Finds the watchers whose key or range matches a given key.
 #[derive(Debug, Default)]
-pub(super) struct WatcherIndex {
+pub(crate) struct WatcherIndex {
     keys: BTreeMap<Bytes, BTreeSet<WatcherKey>>,
     ranges: IntervalTree,
     watchers: usize,
@@ -87,7 +87,7 @@ impl WatcherIndex {
         self.watchers += 1;
     }
 
-    pub(super) fn remove(&mut self, keys: &KeyRange, watcher: WatcherKey) {
+    pub(crate) fn remove(&mut self, keys: &KeyRange, watcher: WatcherKey) {
         let removed = match keys {
             KeyRange::Key(key) => {
                 let watchers = self

@@ -25,12 +25,12 @@ const HEADER_RESERVE_BYTES: usize = 33;
 /// A queued `Progress` item is a barrier: events with a higher revision are deferred until it has
 /// been sent.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(crate) struct Stream {
     /// The stream's watchers, by client-visible watch ID.
     pub(super) watches: BTreeMap<i64, WatcherKey>,
     /// The next watch ID to assign automatically. IDs that are in use are skipped.
     next_id: i64,
-    pub(super) fragments: VecDeque<pb::WatchResponse>,
+    pub(crate) fragments: VecDeque<pb::WatchResponse>,
     queue: VecDeque<QueueItem>,
     /// Watchers that wait for the first `Progress` item to be sent, because their next event has a
     /// higher revision.

@@ -7,18 +7,18 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::StreamId;
 use super::ranges::KeyRange;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 
 /// Identifies a watcher within a hub. Unlike client-visible watch IDs, keys are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct WatcherKey(pub(super) u64);
+pub(crate) struct WatcherKey(pub(super) u64);
 
 #[derive(Debug)]
-pub(super) struct Watcher {
+pub(crate) struct Watcher {
     pub(super) stream: StreamId,
     /// The client-visible watch ID.
     pub(super) id: i64,
-    pub(super) keys: KeyRange,
+    pub(crate) keys: KeyRange,
     no_put: bool,
     no_delete: bool,
     pub(super) prev_kv: bool,
@@ -30,19 +30,19 @@ pub(super) struct Watcher {
     /// a time.
     pub(super) progress_queued: bool,
     /// The lowest revision that this watcher may receive events for.
-    pub(super) first_revision: i64,
+    pub(crate) first_revision: i64,
     /// The lowest revision that a progress notification may report: the start revision, or the
     /// store's revision at creation if that is higher.
     pub(super) progress_min: i64,
     /// Whether the stream's queue has an item for this watcher. Always true while there is
     /// something to send.
     pub(super) queued: bool,
-    pub(super) state: WatchState,
+    pub(crate) state: WatchState,
 }
 
 /// The delivery state of a watcher.
 #[derive(Debug)]
-pub(super) enum WatchState {
+pub(crate) enum WatchState {
     /// The watcher is in the key index, and has been sent everything up to the hub's revision
     /// except these pending events.
     Live(VecDeque<PendingEvent>),
@@ -56,7 +56,7 @@ pub(super) enum WatchState {
 
 /// A reference to a cached event that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PendingEvent {
+pub(crate) struct PendingEvent {
     pub(super) main: i64,
     /// The event's sequence number in the hub's event cache.
     pub(super) number: u64,
@@ -97,7 +97,8 @@ impl Watcher {
 
     /// Whether `revision` is high enough to be reported to this watcher in a progress notification.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
-        self.progress_min <= revision || museum::strikes(Bug::ProgressBeforeStart)
+        failpoint!(ProgressBeforeStart if revision < self.progress_min => return true);
+        self.progress_min <= revision
     }
 
     /// Whether the watch's filters allow a delete event (`tombstone`) or a put event.

@@ -18,7 +18,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::error::RequestError;
 use crate::lease::Lessor;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::mvcc::{Store, WriteTxn};
 use crate::types::{LeaseId, Revision};
 
@@ -67,14 +67,8 @@ pub fn txn(
     request: &pb::TxnRequest,
     response_mode: ResponseMode,
 ) -> Result<pb::TxnResponse, RequestError> {
-    let mut branch = choose_branch(store, request);
-    let is_range = |operation: &Operation| matches!(operation, Operation::Range(_));
-    if response_mode == ResponseMode::Unwanted
-        && branch.operations.iter().any(is_range)
-        && museum::strikes(Bug::RangesCheckedByOneMember)
-    {
-        branch.operations.retain(|operation| !is_range(operation));
-    }
+    let branch = choose_branch(store, request);
+    failpoint!(let branch = hook storage::skip_ranges(branch, response_mode));
     check_branch(store, lessor, &branch)?;
     let mut txn = store.begin();
     let mut response = execute(&mut txn, lessor, &branch, response_mode)?;
@@ -103,9 +97,7 @@ pub fn delete_leased_keys(
     mut keys: Vec<Bytes>,
 ) -> Revision {
     keys.sort_unstable();
-    if lessor.is_leader() && keys.len() > 1 && museum::strikes(Bug::LeasedKeysUnordered) {
-        keys.reverse();
-    }
+    failpoint!(LeasedKeysUnordered if lessor.is_leader() && keys.len() > 1 => keys.reverse());
     let mut txn = store.begin();
     for key in &keys {
         txn.delete_range(key, &[], |key, lease| detach(lessor, lease, key));
@@ -196,13 +188,13 @@ fn delete_range_in_txn(
 
 /// The branch of a transaction (`success` or `failure`) that its compares selected.
 #[derive(Debug)]
-struct Branch<'a> {
+pub(crate) struct Branch<'a> {
     succeeded: bool,
-    operations: Vec<Operation<'a>>,
+    pub(crate) operations: Vec<Operation<'a>>,
 }
 
 #[derive(Debug)]
-enum Operation<'a> {
+pub(crate) enum Operation<'a> {
     Range(&'a pb::RangeRequest),
     Put(&'a pb::PutRequest),
     DeleteRange(&'a pb::DeleteRangeRequest),

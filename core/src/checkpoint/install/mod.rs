@@ -20,7 +20,7 @@ use super::{DATABASE, DatabaseError, load_with_progress, snap};
 use crate::disk::{
     Content, Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
 };
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::types::{Index, Term};
 
 /// The file name prefix of a partially received snapshot, as in etcd.
@@ -55,9 +55,7 @@ impl Install {
 
     /// Durably replaces the current checkpoint with this snapshot.
     pub fn commit<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
-        if museum::strikes(Bug::LogBeforeImage) {
-            return disk.rename(&self.path, DATABASE);
-        }
+        failpoint!(LogBeforeImage => return disk.rename(&self.path, DATABASE));
         remove_on_error(disk, &self.path, |disk| {
             replace_database(disk, &self.path, &self.snap_name, &self.snap)
         })
@@ -84,21 +82,15 @@ impl<D: Disk> SnapshotFileWriter<D> {
     /// Creates the temporary file for a snapshot at `index`. `number` must be unique within the
     /// process.
     pub fn begin(mut disk: D, index: Index, number: u64) -> Result<Self, DiskError> {
-        let is_shared = museum::strikes(Bug::SnapshotsShareFile);
-        let (index, number) = if is_shared {
-            (Index(0), 0)
-        } else {
-            (index, number)
-        };
+        let paths = transfer_paths(index, number);
+        failpoint!(SnapshotsShareFile => let paths = transfer_paths(Index(0), 0));
+        let (temporary_path, final_path) = paths;
         disk.make_directory(DIRECTORY)?;
         disk.sync_directory(PARENT)?;
-        let path = format!("{DIRECTORY}/{UNFINISHED_PREFIX}.{number}");
-        let file = disk.create(&path, 0)?;
-        let final_path = format!("{DIRECTORY}/{:016x}.{number}{RECEIVED_SUFFIX}", index.0);
         Ok(Self {
+            file: disk.create(&temporary_path, 0)?,
             disk,
-            file,
-            temporary_path: path,
+            temporary_path,
             final_path,
             length: 0,
         })
@@ -138,6 +130,13 @@ impl<D: Disk> SnapshotFileWriter<D> {
     }
 }
 
+/// Returns the paths of a snapshot's file while it is being received, and once it is complete.
+fn transfer_paths(index: Index, number: u64) -> (String, String) {
+    let partial = format!("{DIRECTORY}/{UNFINISHED_PREFIX}.{number}");
+    let complete = format!("{DIRECTORY}/{:016x}.{number}{RECEIVED_SUFFIX}", index.0);
+    (partial, complete)
+}
+
 /// Returns the data to send to a follower: the current checkpoint, and the membership in etcd's v2
 /// store format for the Raft snapshot message.
 pub fn open_snapshot<D: Disk>(
@@ -146,7 +145,7 @@ pub fn open_snapshot<D: Disk>(
     term: Term,
 ) -> Result<(Bytes, Bytes), DiskError> {
     let database = disk.open(DATABASE)?.read()?;
-    let snap = format!("{DIRECTORY}/{:016x}-{:016x}.snap", term.0, index.0);
+    let snap = format!("{DIRECTORY}/{}", snap::name(term, index));
     // A missing or corrupt `.snap` file is tolerated: only etcd older than 3.7 needs the
     // membership.
     let membership = disk.open(&snap).and_then(|file| file.read());

@@ -13,7 +13,7 @@ use super::bolt::Written;
 use super::schema::{self, Contents};
 use super::{snap, temporary};
 use crate::disk::{Disk, DiskError, DiskFile, remove_if_exists, remove_on_error, write_synced};
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::mvcc::{Pin, Row, View};
 use crate::types::{Index, Revision};
 
@@ -144,11 +144,8 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
     disk.make_directory(DIRECTORY)?;
     disk.sync_directory(PARENT)?;
     temporary::remove_matching(disk, temporary::is_unfinished_checkpoint)?;
-    let next = if museum::strikes(Bug::ImageOverwritten) {
-        DATABASE
-    } else {
-        DATABASE_TEMPORARY
-    };
+    let next = DATABASE_TEMPORARY;
+    failpoint!(ImageOverwritten => let next = DATABASE);
     remove_on_error(disk, DATABASE_TEMPORARY, |disk| {
         let file = disk.create(next, 0)?;
         let (mut file, Written { bytes, hash, .. }) = schema::write(file, contents, rows)?;

@@ -7,7 +7,7 @@ use super::{ConfStateJson, Contents, REVISION_SEPARATOR, TOMBSTONE, bucket, name
 use crate::checkpoint::bolt::{Writer, Written};
 use crate::checkpoint::json::to_go_json;
 use crate::disk::{DiskError, DiskFile};
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::mvcc::Row;
 use crate::types::Revision;
 
@@ -105,8 +105,9 @@ fn meta_pairs(contents: &Contents) -> Vec<Pair> {
     let mut put = |name: &[u8], value: Vec<u8>| pairs.push((name.to_vec(), value));
     // etcd never writes a zero index: a missing key means that no entry has been applied.
     if contents.consistent_index.0 != 0 {
-        let index = contents.consistent_index.0 + u64::from(museum::strikes(Bug::IndexBeforeRows))
-            - u64::from(museum::strikes(Bug::RowsBeforeIndex));
+        let index = contents.consistent_index.0;
+        failpoint!(IndexBeforeRows => let index = index + 1);
+        failpoint!(RowsBeforeIndex => let index = index - 1);
         put(name::CONSISTENT_INDEX, index.to_be_bytes().to_vec());
     }
     if contents.term.0 != 0 {

@@ -176,10 +176,7 @@ fn large_responses_are_fragmented_on_request() {
 
 #[test]
 fn fragments_respect_the_size_limit_and_preserve_events() {
-    let mut response = pb::WatchResponse {
-        watch_id: 3,
-        ..with_revision(9)
-    };
+    let mut response = watch_response(3, 9);
     for size in [10, 200, 300, 90, 700, 1, 1, 1, 900] {
         let kv = quorate_proto::mvccpb::KeyValue {
             key: vec![b'k'; size].into(),

@@ -1,0 +1,37 @@
+//! Injected bugs in the watch hub that do not fit in one failpoint.
+
+use super::{Bug, strikes};
+use crate::mvcc::View;
+use crate::watch::watcher::WatchState;
+use crate::watch::{Hub, NO_WATCH, StreamId, watch_response};
+
+/// Mishandles live watchers, if a snapshot has replaced the store since the last dispatch.
+pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
+    if hub.pin.as_ref().is_none_or(|pin| pin.holds()) {
+        return;
+    }
+    for key in hub.watchers.keys().copied().collect::<Vec<_>>() {
+        let watcher = hub.watchers.get_mut(&key).expect("the watcher exists");
+        if !matches!(watcher.state, WatchState::Live(_)) {
+            continue;
+        }
+        let first = watcher.first_revision;
+        if first <= hub.revision && strikes(Bug::WatchBeginsAgain) {
+            hub.fall_behind(key, first);
+            hub.queue(key);
+        } else if first > hub.revision + 1 && strikes(Bug::FutureWatchLowered) {
+            watcher.first_revision = hub.revision + 1;
+        } else if strikes(Bug::WatchUnindexed) {
+            hub.index.remove(&watcher.keys, key);
+        }
+    }
+}
+
+/// Sends a progress notification for the store's revision ahead of the queued events.
+pub(crate) fn send_early_progress(hub: &mut Hub, id: StreamId, view: &View) {
+    if strikes(Bug::ProgressBeforeEvents) {
+        let progress = watch_response(NO_WATCH, view.revision().0);
+        hub.stream_mut(id).fragments.push_back(progress);
+        hub.mark_ready(id);
+    }
+}
