@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
-use bytes::Bytes;
 use quorate_core::apply::Correction;
 use quorate_core::boundary::{Input, Write};
 use quorate_core::checkpoint::{

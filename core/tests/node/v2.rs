@@ -5,7 +5,6 @@ use std::io::Read as _;
 
 use bytes::Bytes;
 use quorate_core::Index;
-use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::testing::TestDisk;
 use quorate_core::wal;
 use quorate_proto::raftpb::Entry;

@@ -42,7 +42,7 @@ enum Step {
     Apply(Entry),
     /// Replaces the store with a snapshot that also includes these entries.
     Snapshot(Vec<Entry>),
-    CompactStep(u8),
+    RemoveCompacted(u8),
     Create(Create),
     Cancel(u8),
     RequestProgress(u8),
@@ -85,7 +85,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => entry().prop_map(Step::Apply),
         1 => prop::collection::vec(entry(), 0..12).prop_map(Step::Snapshot),
-        2 => any::<u8>().prop_map(Step::CompactStep),
+        2 => any::<u8>().prop_map(Step::RemoveCompacted),
         4 => create().prop_map(Step::Create),
         1 => any::<u8>().prop_map(Step::Cancel),
         2 => (0..2u8).prop_map(Step::RequestProgress),

@@ -242,7 +242,7 @@ impl World {
                 self.entries.push(entry);
             }
             Step::Snapshot(entries) => self.install_snapshot(entries),
-            Step::CompactStep(rows) => {
+            Step::RemoveCompacted(rows) => {
                 self.store.compact_step(usize::from(rows));
             }
             Step::Create(create) => self.create(&create),
