@@ -9,8 +9,8 @@ use quorate_sim::load::{self, Group, WatchStart, Work};
 use quorate_sim::options::Options;
 use quorate_sim::plan::{Alteration, Direction, Fault, Kind, RotTarget, Shape, Target, Trigger};
 
-use crate::case_source::CaseSource;
-use crate::output::count;
+use crate::cli::case_source::CaseSource;
+use crate::cli::output::count;
 
 /// Returns the cluster settings, workload and fault schedule of `seed` as text.
 pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {

@@ -12,7 +12,7 @@ use quorate_sim::museum::{
 };
 
 use super::{artifacts, emit};
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
 
 /// The budget for shrinking one run, in CPU time.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);

@@ -17,9 +17,9 @@ use quorate_sim::shrink::{Failing, Shrinker, run_case};
 
 use super::failures::Failed;
 use super::{emit, interrupt};
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
+use crate::cli::output::count;
 use crate::explain::explain;
-use crate::output::count;
 
 /// The time between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

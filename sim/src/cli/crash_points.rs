@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate_sim::crash_points::SWEEPS;
 
 use super::emit;
-use crate::case_source::cargo_run;
+use crate::cli::case_source::cargo_run;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CrashPoints {

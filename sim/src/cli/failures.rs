@@ -7,8 +7,8 @@ use quorate_sim::cause::{Headline, text};
 use quorate_sim::run::Failure;
 
 use super::{artifacts, emit};
-use crate::case_source::CaseSource;
-use crate::output::{count, list};
+use crate::cli::case_source::CaseSource;
+use crate::cli::output::{count, list};
 
 /// The maximum number of causes that are printed in full. The rest get one line each, so that the
 /// first report stays on the screen.

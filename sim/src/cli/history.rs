@@ -12,7 +12,7 @@ use quorate_sim::run::run_at_most;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
 
 /// The number of clients and keys of the register workload that is added to a run without one.
 const REGISTER_WORKLOAD: (u64, u64) = (3, 2);

@@ -5,34 +5,42 @@
 
 #[cfg(feature = "museum")]
 mod accuracy;
+pub(crate) mod arguments;
 mod artifacts;
+pub(crate) mod batch;
+pub(crate) mod case_source;
 mod causes;
+pub(crate) mod counters;
 mod crash_points;
 mod debug;
+pub(crate) mod determinism;
 mod explain;
 mod failures;
 mod history;
 mod interrupt;
+pub(crate) mod json;
 mod judge;
 mod list;
 #[cfg(feature = "museum")]
 mod museum;
 #[cfg(feature = "museum")]
 mod mutants;
+pub(crate) mod output;
 mod page;
 mod real;
+pub(crate) mod report;
 mod repro;
 mod run;
 mod shrink;
+pub(crate) mod tables;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use quorate_sim::run::catch_panics;
 
-use crate::arguments::{self, RunArguments};
-use crate::determinism;
-use crate::output::emit;
+use crate::cli::output::emit;
+use arguments::RunArguments;
 
 #[derive(Debug, Parser)]
 #[command(

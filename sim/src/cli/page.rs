@@ -9,7 +9,7 @@ use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
 use super::emit;
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
 use crate::explain::explain;
 
 #[derive(Debug, clap::Args)]

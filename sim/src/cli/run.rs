@@ -14,10 +14,10 @@ use super::arguments::parse_duration;
 use super::failures::{self, Failed};
 use super::real::Real;
 use super::{RunArguments, artifacts, causes, emit};
-use crate::batch::{Batch, FinishedRun};
-use crate::case_source::CaseSource;
-use crate::report::Report;
-use crate::{json, tables};
+use super::{json, tables};
+use crate::cli::batch::{Batch, FinishedRun};
+use crate::cli::case_source::CaseSource;
+use crate::cli::report::Report;
 
 /// The time between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@ use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::{cores, find_one, parse_duration};
 use super::{artifacts, emit, interrupt};
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Shrink {

@@ -4,9 +4,9 @@ use quorate_sim::check::Property;
 use quorate_sim::points;
 use quorate_sim::scenario::Scenario;
 
-use crate::counters::label;
-use crate::output::emit;
-use crate::report::{Report, Summary};
+use crate::cli::counters::label;
+use crate::cli::output::emit;
+use crate::cli::report::{Report, Summary};
 
 /// The width at which lists wrap.
 const WIDTH: usize = 118;

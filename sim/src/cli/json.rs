@@ -7,9 +7,9 @@ use quorate_sim::plan::KINDS;
 use quorate_sim::points;
 use serde_json::json;
 
-use crate::batch::FinishedRun;
-use crate::case_source::CaseSource;
-use crate::report::Summary;
+use crate::cli::batch::FinishedRun;
+use crate::cli::case_source::CaseSource;
+use crate::cli::report::Summary;
 
 /// Returns the JSON line for one seed. `headline` is given only for failing seeds that got a
 /// report.

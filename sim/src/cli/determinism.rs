@@ -6,8 +6,8 @@ use std::process::{Command, ExitCode, Stdio};
 use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
-use crate::arguments::RunArguments;
-use crate::output::{count, emit};
+use crate::cli::arguments::RunArguments;
+use crate::cli::output::{count, emit};
 
 /// A seed whose two runs produced different traces.
 struct Difference {

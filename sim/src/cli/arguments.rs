@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
 
 /// The default seeds when no scenario is given.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;

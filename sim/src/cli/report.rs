@@ -11,10 +11,10 @@ use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
 use quorate_sim::run::SeedReport;
 use quorate_sim::scenario::ObservedCoverage;
 
-use crate::arguments::SCENARIO_SEEDS;
-use crate::batch::{Batch, FinishedRun};
-use crate::case_source::CaseSource;
-use crate::output::{count, emit, list, number};
+use crate::cli::arguments::SCENARIO_SEEDS;
+use crate::cli::batch::{Batch, FinishedRun};
+use crate::cli::case_source::CaseSource;
+use crate::cli::output::{count, emit, list, number};
 
 /// With at least this many random seeds, a batch fails if any property was never checked or any
 /// kind of fault was never injected.

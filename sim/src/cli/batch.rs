@@ -12,7 +12,7 @@ use quorate_sim::cause::Headline;
 use quorate_sim::record::Record;
 use quorate_sim::run::{Failure, SeedReport};
 
-use crate::case_source::CaseSource;
+use crate::cli::case_source::CaseSource;
 
 /// The CPU time after which a run is reported as hung. No finite run takes this long on any
 /// machine.
