@@ -142,11 +142,8 @@ impl Record {
             _ => text,
         };
         let (rule, seen) = text.split_once('\n').unwrap_or((text, ""));
-        let location = location
-            .rsplit(' ')
-            .next()
-            .unwrap_or("")
-            .trim_end_matches(':');
+        let location = location.rsplit(' ').next().unwrap_or_default();
+        let location = location.trim_end_matches(':');
         let seen = seen.lines().map(str::trim).chain([location]);
         let seen: Vec<_> = seen.filter(|part| !part.is_empty()).collect();
 
@@ -201,14 +198,11 @@ impl Record {
                 return relevant;
             }
             ("watch", _) => {
-                let watcher = self
-                    .events
-                    .iter()
-                    .rev()
-                    .find_map(|event| match event.place {
-                        EventLocation::Watcher(number) => Some(number),
-                        _ => None,
-                    });
+                let mut newest_first = self.events.iter().rev();
+                let watcher = newest_first.find_map(|event| match event.place {
+                    EventLocation::Watcher(number) => Some(number),
+                    _ => None,
+                });
                 let mentions = mentions.watchers.iter().map(|it| *it as usize);
                 for watcher in mentions.chain(watcher).take(1) {
                     relevant.extend(self.watcher_events(watcher));
@@ -256,9 +250,8 @@ impl Record {
             _ => {}
         }
         for revision in &mentions.revisions {
-            let index = i64::try_from(*revision)
-                .ok()
-                .and_then(|it| self.revisions.get(&it));
+            let revision = i64::try_from(*revision).ok();
+            let index = revision.and_then(|it| self.revisions.get(&it));
             if let Some(index) = index.filter(|index| !mentions.entries.contains(index)) {
                 relevant.extend(self.entry_origin(*index));
             }
@@ -272,7 +265,7 @@ impl Record {
                 relevant.extend(path.filter(|moment| !self.is_message(*moment)));
             }
         }
-        if group == "durable" || group == "raft" || group == "state" || group == "snapshot" {
+        if matches!(group, "durable" | "raft" | "state" | "snapshot") {
             relevant.extend(self.lifecycle_events(&mentions.members, relevant.first().copied()));
         }
         relevant.extend(self.active_faults());
@@ -314,10 +307,8 @@ impl Record {
     /// Returns the event that created the entry at `index`: the client's request, or the entry's
     /// first WAL write if no client proposed it.
     fn entry_origin(&self, index: u64) -> Option<EventIndex> {
-        let entry = self
-            .terms_of(index)
-            .last()
-            .map(|term| &self.entries[&(index, *term)]);
+        let term = self.terms_of(index).last().copied();
+        let entry = term.map(|term| &self.entries[&(index, term)]);
         let operation = entry.and_then(|entry| self.by_ticket(entry.id));
         match operation {
             Some(position) => Some(self.operations[position].began),
@@ -426,14 +417,11 @@ impl Record {
                         && matches!(event.what, EventKind::Happens(kind, _) if kinds.contains(&kind))
                 })
             };
-            found.extend(of(&[
-                "crashes",
-                "loses power",
-                "stops: its disk has failed",
-            ]));
-            found.extend(of(&["restarts"]));
-            found.extend(of(&["is paused"]));
-            found.extend(of(&["installs a snapshot"]));
+            let stops = ["crashes", "loses power", "stops: its disk has failed"];
+            found.extend(of(&stops));
+            for kind in ["restarts", "is paused", "installs a snapshot"] {
+                found.extend(of(&[kind]));
+            }
         }
         found.retain(|moment| *moment >= since);
         found
@@ -458,20 +446,16 @@ impl Record {
 
     /// Returns the last two WAL writes that `member` has requested but that have not completed.
     fn unsynced(&self, member: MemberId) -> Vec<EventIndex> {
-        let of = |event: &&Event| event.place == EventLocation::Member(member);
-        let written = self
-            .events
-            .iter()
-            .rev()
-            .filter(of)
-            .find_map(|event| match event.what {
-                EventKind::Written(number) => Some(number),
-                _ => None,
-            });
+        let is_own = |event: &Event| event.place == EventLocation::Member(member);
+        let mut own = self.events.iter().rev().filter(|event| is_own(event));
+        let written = own.find_map(|event| match event.what {
+            EventKind::Written(number) => Some(number),
+            _ => None,
+        });
         let written = written.unwrap_or(0);
         self.last_where(2, |event| {
             let waits = matches!(&event.what, EventKind::Wants(write) if write.number > written);
-            event.place == EventLocation::Member(member) && waits
+            is_own(event) && waits
         })
     }
 
@@ -543,10 +527,8 @@ impl Record {
         });
         // The leader revokes an expired lease without a client request, so search the Raft entries
         // too.
-        let entries = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| mentions_lease(&entry.text));
+        let entries = self.entries.iter();
+        let entries = entries.filter(|(_, entry)| mentions_lease(&entry.text));
         let ends = entries.filter(|(_, entry)| entry.text.starts_with("revoke"));
         relevant.extend(ends.filter_map(|((index, _), _)| self.entry_origin(*index)));
         relevant
@@ -582,7 +564,7 @@ mod tests {
     #[test]
     fn identifiers_are_parsed_from_a_violation_message() {
         let mentions = Mentions::parse(
-            "MemberId(12) votes in term 7 for entry 31, request 1f stands there, lease 5, key \"cell-1\"",
+            "MemberId(12) votes in term 7 for entry 31, request 1f is pending, lease 5, key \"cell-1\"",
         );
         assert_eq!(mentions.members, [MemberId(12)]);
         assert_eq!((mentions.terms, mentions.entries), (vec![7], vec![31]));

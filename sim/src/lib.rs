@@ -25,6 +25,8 @@ mod names;
 pub mod network;
 pub mod options;
 pub mod page;
+#[doc(hidden)]
+pub mod parallel;
 pub mod plan;
 pub mod points;
 mod prng;

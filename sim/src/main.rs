@@ -1,9 +1,7 @@
 //! The `quorate-sim` binary, the simulator's command line.
 #![forbid(unsafe_code)]
 
-mod check_history;
 mod cli;
-mod explain;
 
 /// A run allocates for every message and entry. mimalloc reduces its run time by about 10%.
 #[global_allocator]

@@ -169,6 +169,14 @@ impl Case {
             options,
         }
     }
+
+    /// Returns a copy of this case with another seed.
+    pub(crate) fn with_seed(&self, seed: u64) -> Self {
+        Self {
+            seed,
+            ..self.clone()
+        }
+    }
 }
 
 impl Options {
@@ -253,12 +261,10 @@ impl Options {
         }
         let from_ns = stream.between(self.safety_ns / 4, self.safety_ns * 3 / 4);
         let elections = stream.between(2, 5);
+        let direction = *stream.pick(&[Direction::Both, Direction::Both, Direction::Out]);
         self.plan.push(Fault {
             name: "deposition".to_owned(),
-            kind: Kind::Partition(
-                Shape::Isolate,
-                *stream.pick(&[Direction::Both, Direction::Both, Direction::Out]),
-            ),
+            kind: Kind::Partition(Shape::Isolate, direction),
             target: Target::Leader,
             from: Trigger::At(from_ns),
             until: Trigger::At(self.election().as_nanos() as u64 * elections),
@@ -312,15 +318,10 @@ impl Options {
 
     /// Returns whether the workload runs without faults, other than leadership transfers.
     pub(crate) fn is_fault_free(&self) -> bool {
-        let NetworkOptions {
-            loss_ppm,
-            hold,
-            bandwidth,
-            queue_max,
-            ..
-        } = self.network;
+        let network = &self.network;
         let is_transfer = |fault: &Fault| matches!(fault.kind, Kind::Transfer);
-        (loss_ppm, hold, bandwidth, queue_max) == (0, false, 0, u32::MAX)
+        (network.loss_ppm, network.hold, network.bandwidth) == (0, false, 0)
+            && network.queue_max == u32::MAX
             && self.disk.stall_ppm == 0
             && self.quota_room_bytes.is_none()
             && self.crash_point.is_none()
@@ -358,17 +359,11 @@ impl ComparisonOptions {
 
     fn sample(seed: u64) -> Self {
         let stream = &mut Stream::new(seed, Purpose::Compare, 0);
-        let short_interval = Duration::from_millis(300);
-        let long_interval = Duration::from_secs(2);
+        let (short, long) = (Duration::from_millis(300), Duration::from_secs(2));
         Self {
             at_start: stream.chance(250_000),
-            everything: *stream.pick(&[
-                Duration::ZERO,
-                Duration::ZERO,
-                long_interval,
-                short_interval,
-            ]),
-            compactions: *stream.pick(&[None, None, Some(long_interval), Some(short_interval)]),
+            everything: *stream.pick(&[Duration::ZERO, Duration::ZERO, long, short]),
+            compactions: *stream.pick(&[None, None, Some(long), Some(short)]),
         }
     }
 }
@@ -402,13 +397,9 @@ mod tests {
 
     #[test]
     fn options_are_deterministic_and_differ_between_seeds() {
-        let texts: Vec<_> = (0..50)
-            .map(|seed| format!("{:?}", Options::sample(seed)))
-            .collect();
-        let repeated: Vec<_> = (0..50)
-            .map(|seed| format!("{:?}", Options::sample(seed)))
-            .collect();
-        assert_eq!(texts, repeated);
+        let text = |seed| format!("{:?}", Options::sample(seed));
+        let texts: Vec<_> = (0..50).map(text).collect();
+        assert_eq!(texts, (0..50).map(text).collect::<Vec<_>>());
         for (position, text) in texts.iter().enumerate() {
             assert!(!texts[..position].contains(text));
         }

@@ -94,10 +94,8 @@ impl Failure {
         if [PANICKED, ASSERTED].contains(&&*self.checker) {
             // The message looks like `panicked at core/src/node/mod.rs:1:2: text`.
             let mut words = self.message.split_whitespace();
-            return words
-                .find(|word| word.contains(".rs:"))
-                .unwrap_or("")
-                .to_owned();
+            let location = words.find(|word| word.contains(".rs:"));
+            return location.unwrap_or_default().to_owned();
         }
         // Drop all bracketed text, which quotes data specific to the run.
         let mut depth = 0_usize;
@@ -112,16 +110,10 @@ impl Failure {
         }
         let is_word = |word: &&str| {
             let word = word.trim_end_matches([',', ':', ';', '.']);
-            !word.is_empty()
-                && word
-                    .bytes()
-                    .all(|byte| byte.is_ascii_lowercase() || byte == b'-')
+            !word.is_empty() && word.bytes().all(|it| matches!(it, b'a'..=b'z' | b'-'))
         };
-        let words = unbracketed
-            .split_whitespace()
-            .filter(is_word)
-            .take(SIGNATURE_WORDS);
-        words.collect::<Vec<_>>().join(" ")
+        let words = unbracketed.split_whitespace().filter(is_word);
+        words.take(SIGNATURE_WORDS).collect::<Vec<_>>().join(" ")
     }
 
     /// Returns whether both failures have the same property and the same signature.
@@ -194,18 +186,13 @@ pub fn run_options(seed: u64, options: Options, verbose: bool) -> SeedReport {
 /// Runs `case` for at most `events_max` events. A run that reaches the limit without a violation
 /// counts as passed.
 pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
-    let Case {
-        seed,
-        chance,
-        policies,
-        options,
-    } = case;
+    let seed = case.seed;
     let mut world = None;
     let run = || {
-        let world = world.insert(World::new(seed, options, verbose).with_policies(policies));
-        world.run_until(events_max)
+        let new = World::new(seed, case.options, verbose).with_policies(case.policies);
+        world.insert(new).run_until(events_max)
     };
-    let failure = decisions::with_random_sources(chance, || failure_of(run));
+    let failure = decisions::with_random_sources(case.chance, || failure_of(run));
     let has_panicked = failure.as_ref().is_some_and(|it| it.checker == PANICKED);
     if let Some(failure) = &failure {
         record::add(|record| record.fail(&failure.checker, &failure.message));

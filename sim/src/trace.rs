@@ -85,12 +85,8 @@ impl Trace {
             let (seconds, micros) = (time_ns / 1_000_000_000, time_ns / 1000 % 1_000_000);
             // Ignore write errors, so that the run continues if a reader such as `head` closes the
             // pipe.
-            let _ = writeln!(
-                std::io::stdout(),
-                "{seconds:4}.{micros:06} {:>7}  {}",
-                self.events,
-                line
-            );
+            let (mut stdout, event) = (std::io::stdout(), self.events);
+            let _ = writeln!(stdout, "{seconds:4}.{micros:06} {event:>7}  {line}");
         }
     }
 

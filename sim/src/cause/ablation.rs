@@ -6,7 +6,6 @@
 //! unnecessary stays removed in later experiments, so if either of two faults suffices, one of them
 //! is still reported as needed.
 
-use super::fails_same_way;
 use crate::options::{Case, Options};
 use crate::plan::{Fault, Trigger};
 use crate::shrink::{Failing, normalize, parallel_map, run_case, without_faults};
@@ -101,19 +100,13 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     let share = |options: &Options, seeds: u64| {
         let failed = parallel_map(jobs, seeds, |seed| {
             // Always include the seed of the failing run.
-            let seed = if seed == 0 {
-                failing.case.seed
-            } else {
-                seed - 1
-            };
+            let seed = seed.checked_sub(1).unwrap_or(failing.case.seed);
             let case = Case {
                 seed,
-                chance: failing.case.chance,
-                policies: failing.case.policies,
                 options: options.clone(),
+                ..failing.case
             };
-            let trial = run_case(&case, events_max);
-            fails_same_way(&trial, &failing.failure)
+            run_case(&case, events_max).fails_like(&failing.failure)
         });
         let failed = failed.into_iter().filter(|failed| *failed).count();
         Share {

@@ -1,6 +1,8 @@
 //! Diffs a failing run against a passing run to find the first event and the first member state
 //! that differ.
 
+use std::ops::Range;
+
 use super::{Nearest, branch, event_budget};
 use crate::decisions::Edits;
 use crate::record::{Event, EventIndex, EventKind, EventLocation, Position, Record, record};
@@ -61,9 +63,7 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
     let line = record.line(number)?;
     // Some trace lines have no recorded event. Use the time of the preceding event, so that the
     // line does not depend on what happens later.
-    let until = record
-        .events
-        .partition_point(|event| event.number <= number);
+    let until = record.events.partition_point(|it| it.number <= number);
     let at_ns = record.events[..until].last().map_or(0, |event| event.at_ns);
     let (seconds, micros) = (at_ns / 1_000_000_000, at_ns / 1000 % 1_000_000);
     Some(format!("{seconds:4}.{micros:06} {number:>7}  {line}"))
@@ -73,16 +73,13 @@ impl Difference {
     /// Returns the event to inspect in the failing run and in the passing run: the first member
     /// states that differ, or else the point where the traces diverge.
     pub fn moments(&self) -> (EventIndex, EventIndex) {
-        let positions_from = self
-            .state
-            .as_ref()
-            .and_then(|it| Some((it.moment, it.passes.as_ref()?.0)));
-        positions_from.unwrap_or_else(|| {
-            (
-                self.fails.at_number(self.event),
-                self.passes.at_number(self.event),
-            )
-        })
+        if let Some(state) = &self.state
+            && let Some((other, _)) = state.passes
+        {
+            return (state.moment, other);
+        }
+        let event = self.event;
+        (self.fails.at_number(event), self.passes.at_number(event))
     }
 
     /// Returns three lists of trace lines: the last events that both runs share, the next events of
@@ -90,17 +87,12 @@ impl Difference {
     pub fn side_by_side(&self) -> [Vec<String>; 3] {
         let before = self.event.saturating_sub(CONTEXT_LINES).max(1)..self.event;
         let after = self.event..self.event + CONTEXT_LINES;
+        let lines =
+            |record, numbers: Range<u64>| numbers.filter_map(|it| line(record, it)).collect();
         [
-            before
-                .filter_map(|number| line(&self.fails, number))
-                .collect(),
-            after
-                .clone()
-                .filter_map(|number| line(&self.fails, number))
-                .collect(),
-            after
-                .filter_map(|number| line(&self.passes, number))
-                .collect(),
+            lines(&self.fails, before),
+            lines(&self.fails, after.clone()),
+            lines(&self.passes, after),
         ]
     }
 
@@ -179,16 +171,10 @@ fn first_state(fails: &Record, passes: &Record, from: u64) -> Option<State> {
 }
 
 fn describe_position(position: Position) -> String {
-    let Position {
-        term,
-        committed,
-        applied,
-        leads,
-    } = position;
-    let role = if leads {
-        "the leader"
-    } else {
-        "not the leader"
+    let (term, committed, applied) = (position.term, position.committed, position.applied);
+    let role = match position.leads {
+        true => "the leader",
+        false => "not the leader",
     };
     format!("is {role} in term {term} with commit index {committed} and applied index {applied}")
 }

@@ -61,14 +61,12 @@ impl Headline {
         let names: Vec<_> = needed.map(|it| it.fault.as_str()).collect();
         let is_ordered = cause.faults.iter().any(|it| it.need == Need::InThisOrder);
         let background = background_faults(&small.case.options).join(", ");
+        let needed = list_faults(&names, is_ordered);
         self.faults = match (names.is_empty(), background.is_empty()) {
             (true, true) => "none".to_owned(),
             (true, false) => format!("no scheduled fault. {UNTESTED}: {background}"),
-            (false, true) => list_faults(&names, is_ordered),
-            (false, false) => format!(
-                "{}. {UNTESTED}: {background}",
-                list_faults(&names, is_ordered)
-            ),
+            (false, true) => needed,
+            (false, false) => format!("{needed}. {UNTESTED}: {background}"),
         };
         self.with_origin(&cause.origin)
     }

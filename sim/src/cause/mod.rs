@@ -29,7 +29,6 @@ pub mod text;
 
 use crate::decisions::{self, Edits, Log, Resample};
 use crate::options::Case;
-use crate::run::Failure;
 use crate::shrink::{Failing, Trial, run_case};
 
 pub use crate::labels::fault_label;
@@ -113,11 +112,6 @@ pub(crate) fn branch(
 ) -> (Trial, Log) {
     let run = || run_case(case, events_max);
     decisions::record_resampled(case.seed, edits.clone(), fresh, run)
-}
-
-fn fails_same_way(trial: &Trial, failure: &Failure) -> bool {
-    let failed = trial.failure.as_ref();
-    failed.is_some_and(|it| it.is_equivalent(failure))
 }
 
 /// Returns the number of events after which a rerun that has not failed counts as passing.

@@ -9,7 +9,7 @@
 //! avoids the failure, the search takes a passing branch from the latest possible event and
 //! minimizes the set of choices that it changes.
 
-use super::{Share, branch, event_budget, fails_same_way};
+use super::{Share, branch, event_budget};
 use crate::decisions::{Decision, Edits, Resample, SOURCES};
 use crate::options::Case;
 use crate::random::Purpose;
@@ -58,7 +58,7 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
     *loss_ppm = (*loss_ppm).max(1);
     let run = |edits: &Edits| branch(&case, edits, None, event_budget(failing)).0;
     let (trial, record) = record(|| run(&Edits::new()));
-    if trial.events != failing.events || !fails_same_way(&trial, &failing.failure) {
+    if trial.events != failing.events || !trial.fails_like(&failing.failure) {
         return None;
     }
     let runs_max = EVENTS_MAX / event_budget(failing);
@@ -68,12 +68,8 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
         inspections.iter().any(|look| *look as u64 == purpose)
     };
     let draws = record.draws.iter().rev();
-    let is_late = |after: usize| {
-        record
-            .events
-            .get(after)
-            .is_some_and(|it| it.number > origin_event)
-    };
+    let event_of = |after: usize| record.events.get(after).map(|event| event.number);
+    let is_late = |after| event_of(after).is_some_and(|event| event > origin_event);
     let draws = draws.filter(|draw| !is_inspection(draw.purpose) && !is_late(draw.after));
     let others = draws.flat_map(|draw| {
         let values = [0, u64::MAX].into_iter();
@@ -91,7 +87,7 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
             case: case.clone(),
             change: describe(&edits),
             edits,
-            after: record.events.get(draw.after).map(|event| event.number),
+            after: event_of(draw.after),
         })
     })
 }
@@ -103,13 +99,9 @@ fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits>
         events: event..u64::MAX,
         salt: salt + 1,
     };
-    let (trial, log) = branch(
-        &failing.case,
-        &Edits::new(),
-        Some(fresh),
-        event_budget(failing),
-    );
-    (!fails_same_way(&trial, &failing.failure)).then_some(log.edits)
+    let events_max = event_budget(failing);
+    let (trial, log) = branch(&failing.case, &Edits::new(), Some(fresh), events_max);
+    (!trial.fails_like(&failing.failure)).then_some(log.edits)
 }
 
 /// Estimates the failure probability at evenly spaced events of the run.
@@ -119,25 +111,19 @@ pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
         .min(failing.events)
         .min((runs / BRANCHES_PER_POINT).max(4));
     let event_of = |moment: u64| failing.events * moment / moments;
-    let passed = parallel_map(jobs, moments * BRANCHES_PER_POINT, |number| {
-        try_passing_branch(
-            failing,
-            event_of(number / BRANCHES_PER_POINT),
-            number % BRANCHES_PER_POINT,
-        )
-        .is_some()
+    let failed = parallel_map(jobs, moments * BRANCHES_PER_POINT, |number| {
+        let (moment, salt) = (number / BRANCHES_PER_POINT, number % BRANCHES_PER_POINT);
+        u64::from(try_passing_branch(failing, event_of(moment), salt).is_none())
     });
-    passed
-        .chunks(BRANCHES_PER_POINT as usize)
-        .zip(0..)
-        .map(|(passed, moment)| Likelihood {
-            event: event_of(moment),
-            share: Share {
-                failed: passed.iter().filter(|passed| !**passed).count() as u64,
-                of: BRANCHES_PER_POINT,
-            },
-        })
-        .collect()
+    let points = (0..).zip(failed.chunks(BRANCHES_PER_POINT as usize));
+    let points = points.map(|(moment, failed)| Likelihood {
+        event: event_of(moment),
+        share: Share {
+            failed: failed.iter().sum(),
+            of: BRANCHES_PER_POINT,
+        },
+    });
+    points.collect()
 }
 
 /// Finds a passing run that branches from the failing run as late as possible, by changing only
@@ -151,10 +137,8 @@ pub(super) fn by_last_passing_branch(
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
     let last = curve.iter().rposition(can_pass)?;
     // Bisect between the last point of the curve that has a passing branch and the next point.
-    let (mut passing_event, mut failing_event) = (
-        curve[last].event,
-        curve.get(last + 1).map_or(failing.events, |it| it.event),
-    );
+    let mut passing_event = curve[last].event;
+    let mut failing_event = curve.get(last + 1).map_or(failing.events, |it| it.event);
     while passing_event + 1 < failing_event {
         let middle = passing_event + (failing_event - passing_event) / 2;
         let passed = parallel_map(jobs, BRANCHES_PER_POINT, |salt| {
@@ -165,15 +149,13 @@ pub(super) fn by_last_passing_branch(
             false => failing_event = middle,
         }
     }
-    let edits = (0..BRANCHES_PER_POINT).find_map(|salt| continues(passing_event, salt));
-    edits.map(|edits| {
-        let edits = minimize_edits(failing, edits);
-        Nearest {
-            case: failing.case.clone(),
-            change: describe(&edits),
-            edits,
-            after: None,
-        }
+    let edits = (0..BRANCHES_PER_POINT).find_map(|salt| continues(passing_event, salt))?;
+    let edits = minimize_edits(failing, edits);
+    Some(Nearest {
+        case: failing.case.clone(),
+        change: describe(&edits),
+        edits,
+        after: None,
     })
 }
 
@@ -182,7 +164,7 @@ fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();
         let (trial, _) = branch(&failing.case, &edits, None, event_budget(failing));
-        !fails_same_way(&trial, &failing.failure)
+        !trial.fails_like(&failing.failure)
     };
     let mut kept: Vec<_> = edits.into_iter().collect();
     let runs_max = RUNS_MAX.min(EVENTS_MAX / event_budget(failing));
@@ -243,7 +225,7 @@ pub(super) fn by_removing_fault(failing: &Failing, faults: &[Necessity]) -> Opti
         let mut case = failing.case.clone();
         case.options.plan = without_faults(plan, |other| other == index);
         let (trial, _) = branch(&case, &Edits::new(), None, event_budget(failing));
-        (!fails_same_way(&trial, &failing.failure)).then(|| Nearest {
+        (!trial.fails_like(&failing.failure)).then(|| Nearest {
             case,
             edits: Edits::new(),
             after: None,

@@ -68,17 +68,12 @@ impl Origin {
 
     /// Describes when the damage occurred and what it was, using the member names in `record`.
     pub fn sentence(&self, record: &Record) -> String {
-        let Self {
-            event,
-            occasion,
-            damage,
-            is_latent,
-        } = self;
-        let intro = match is_latent {
+        let (event, occasion) = (self.event, self.occasion);
+        let intro = match self.is_latent {
             true => "Before any check noticed, the state first became invalid",
             false => "The failure was detected",
         };
-        let damage = record.simplify(&damage.message);
+        let damage = record.simplify(&self.damage.message);
         format!("{intro} at event {event}, {occasion}: {damage}")
     }
 

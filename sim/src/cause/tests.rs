@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::plan::Kind;
+use crate::run::Failure;
 use crate::scenario::Scenario;
 
 const SCENARIO: &str = r#"# A member is killed twice.
@@ -31,41 +32,26 @@ fn case() -> Case {
 #[test]
 fn fault_description_has_kind_target_and_time() {
     let names: Vec<_> = case().options.plan.iter().map(describe).collect();
-    assert_eq!(
-        names,
-        [
-            "crash of m2 at 0.900 s",
-            "leadership transfer targeting a random member at 1.500 s"
-        ]
-    );
+    let transfer = "leadership transfer targeting a random member at 1.500 s";
+    assert_eq!(names, ["crash of m2 at 0.900 s", transfer]);
 }
 
 #[test]
 fn reseeding_changes_only_later_events() {
     let case = case();
-    let traces = |fresh: Option<Resample>| {
-        let run = || branch(&case, &Edits::new(), fresh, 400);
-        let ((trial, log), record) = crate::record::record(run);
-        let lines: Vec<_> = (1..=trial.events)
-            .map(|it| difference::line(&record, it))
-            .collect();
-        (lines, log.edits)
+    let traces = |edits: &Edits, fresh| {
+        let ((trial, log), record) = crate::record::record(|| branch(&case, edits, fresh, 400));
+        let lines = (1..=trial.events).map(|it| difference::line(&record, it));
+        (lines.collect::<Vec<_>>(), log.edits)
     };
-    let (plain, none) = traces(None);
+    let (plain, none) = traces(&Edits::new(), None);
     assert!(none.is_empty());
-    let (fresh, edits) = traces(Some(Resample {
-        events: 300..u64::MAX,
-        salt: 5,
-    }));
+    let events = 300..u64::MAX;
+    let (fresh, edits) = traces(&Edits::new(), Some(Resample { events, salt: 5 }));
     assert_eq!(plain[..300], fresh[..300]);
     assert_ne!(plain, fresh);
     // The log records the new choices, so replaying them as edits reproduces the branch.
-    let run = || branch(&case, &edits, None, 400);
-    let ((trial, _), record) = crate::record::record(run);
-    let again: Vec<_> = (1..=trial.events)
-        .map(|it| difference::line(&record, it))
-        .collect();
-    assert_eq!(again, fresh);
+    assert_eq!(traces(&edits, None).0, fresh);
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! The details of a failure report, which follow its [`Headline`](super::Headline).
 
-use std::fmt::Write as _;
-
 use super::{Cause, Need, fault_label, seconds};
 use crate::record::{EventKind, Record, record};
 use crate::run::{ASSERTED, Failure};
@@ -31,20 +29,17 @@ pub fn first_look(failure: &Failure, record: &Record) -> String {
     let last = record.events.last();
     let (end, at_ns) = last.map_or((0, 0), |event| (event.number, event.at_ns));
     let at = seconds(at_ns);
-    add_line(
-        &mut text,
-        format_args!("Detected after event {end}, at {at} of simulated time."),
-    );
-    add_injected_faults(&mut text, record);
-    add_line(&mut text, "\nLast events before the failure:");
-    add_line(&mut text, "   event     seconds  where      what");
+    text += &format!("Detected after event {end}, at {at} of simulated time.\n");
+    text += &injected_faults(record);
+    text += "\nLast events before the failure:\n";
+    text += "   event     seconds  where      what\n";
     for moment in record.events.len().saturating_sub(RECENT_EVENTS)..record.events.len() {
-        add_line(&mut text, record.event_line(moment));
+        text += &format!("{}\n", record.event_line(moment));
     }
     text
 }
 
-fn add_injected_faults(text: &mut String, record: &Record) {
+fn injected_faults(record: &Record) -> String {
     let mut lines = Vec::new();
     for event in &record.events {
         let at = seconds(event.at_ns);
@@ -62,13 +57,11 @@ fn add_injected_faults(text: &mut String, record: &Record) {
         }
     }
     let none = if lines.is_empty() { " none" } else { "" };
-    add_line(
-        text,
-        format_args!("Scheduled faults injected before the failure:{none}"),
-    );
+    let mut text = format!("Scheduled faults injected before the failure:{none}\n");
     for (_, line) in lines {
-        add_line(text, line);
+        text += &format!("{line}\n");
     }
+    text
 }
 
 /// The root-cause analysis of the minimized run `small`. The original run had `faults_before`
@@ -76,23 +69,14 @@ fn add_injected_faults(text: &mut String, record: &Record) {
 pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     let (_, record) = record(|| run_case(&small.case, u64::MAX));
     let mut text = format!("{}.\n", cause.origin.sentence(&record));
-    add_line(
-        &mut text,
-        format_args!(
-            "Scheduled faults: {faults_before} in the original run, {} needed.",
-            cause.needed().len()
-        ),
+    text += &format!(
+        "Scheduled faults: {faults_before} in the original run, {} needed.\n",
+        cause.needed().len()
     );
-    add_line(&mut text, turning_point(cause, small));
+    text += &format!("{}\n", turning_point(cause, small));
     if let (Some(nearest), Some(difference)) = (&cause.nearest, &cause.difference) {
-        add_line(
-            &mut text,
-            format_args!("\nClosest passing run: {}.", nearest.change),
-        );
-        add_line(
-            &mut text,
-            format_args!("First difference: {}.", difference.sentence()),
-        );
+        text += &format!("\nClosest passing run: {}.\n", nearest.change);
+        text += &format!("First difference: {}.\n", difference.sentence());
         let [before, fails, passes] = difference.side_by_side();
         let parts = [
             ("Last events that both runs share:", before),
@@ -100,26 +84,24 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
             ("The passing run continues:", passes),
         ];
         for (title, lines) in parts {
-            add_line(&mut text, format_args!("\n{title}\n{}", lines.join("\n")));
+            text += &format!("\n{title}\n{}\n", lines.join("\n"));
         }
     }
     if !cause.faults.is_empty() {
-        add_fault_table(&mut text, cause);
+        text += &fault_table(cause);
     }
     // If no event changes the chance of failure, the chart is flat and says nothing.
     if cause.deciding().is_none() {
         return text;
     }
-    add_line(
-        &mut text,
-        "\nShare of reruns that fail when they replay up to an event and then use a new seed:",
-    );
-    add_line(&mut text, "  event failing");
+    text +=
+        "\nShare of reruns that fail when they replay up to an event and then use a new seed:\n";
+    text += "  event failing\n";
     for it in &cause.curve {
         let percent = it.share.percent();
         let bar = "#".repeat((percent * BAR_WIDTH / 100) as usize);
         let row = format!("{:>7} {percent:>6}% {bar}", it.event);
-        add_line(&mut text, row.trim_end());
+        text += &format!("{}\n", row.trim_end());
     }
     text
 }
@@ -143,16 +125,15 @@ fn turning_point(cause: &Cause, small: &Failing) -> String {
     }
 }
 
-fn add_fault_table(text: &mut String, cause: &Cause) {
-    add_line(
-        text,
-        "\nSeeds that still fail when one fault is removed, moved, or swapped with the next fault:",
+fn fault_table(cause: &Cause) -> String {
+    let mut text = String::from(
+        "\nSeeds that still fail when one fault is removed, moved, or swapped with the next fault:\n",
     );
     let width = cause.faults.iter().map(|it| it.fault.len()).max();
     let width = width.unwrap_or_default();
     let mut row = |fault: &str, cells: [String; 5], verdict: &str| {
         let cells = cells.map(|cell| format!("{cell:>10}")).join(" ");
-        add_line(text, format_args!("{fault:<width$} {cells}  {verdict}"));
+        text += &format!("{fault:<width$} {cells}  {verdict}\n");
     };
     let titles = ["unchanged", "removed", "earlier", "later", "swapped"];
     row("fault", titles.map(str::to_owned), "verdict");
@@ -167,8 +148,5 @@ fn add_fault_table(text: &mut String, cause: &Cause) {
         let swapped = it.swapped.map_or("n/a".to_owned(), |it| it.to_string());
         row(&it.fault, [with, without, sooner, later, swapped], verdict);
     }
-}
-
-fn add_line(text: &mut String, line: impl std::fmt::Display) {
-    writeln!(text, "{line}").expect("writing to a string cannot fail");
+    text
 }

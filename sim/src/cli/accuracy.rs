@@ -6,18 +6,16 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget;
-use quorate_sim::cause::Origin;
 use quorate_sim::museum::{
     BugTarget, Detection, Diagnosis, Grouping, SEARCH_SEED_STRIDE, parallel_for_each,
 };
 
-use super::{artifacts, emit};
-use crate::cli::case_source::CaseSource;
+use super::case_source::CaseSource;
+use super::output::ProgressTimer;
+use super::{artifacts, emit, exit_code};
 
 /// The budget for shrinking one run, in CPU time.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// The time between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A reported origin counts as correct if it is within this many events of where the bug triggered.
 const DISTANCE_MAX: u64 = 10;
 
@@ -26,13 +24,12 @@ const CORRECT_PERCENT_MIN: usize = 95;
 
 struct Row<'a> {
     target: &'a BugTarget,
-    found: Option<(Detection, Diagnosis)>,
+    diagnosis: Option<Diagnosis>,
 }
 
 /// Analyzes one failure of each bug and compares the result with the bug's known cause.
 pub(super) fn check_causes(
     targets: &[BugTarget],
-    from: u64,
     seeds_max: u64,
     jobs: usize,
     out: Option<&Path>,
@@ -40,16 +37,16 @@ pub(super) fn check_causes(
     let mut rows: Vec<_> = Vec::new();
     let explain = |index: usize| {
         let target = &targets[index];
-        let detection = target.find_failure(from, seeds_max)?;
+        let detection = target.find_failure(SEARCH_SEED_STRIDE, seeds_max)?;
         let diagnosis = target.diagnose(&detection, budget::events_in(SHRINK_LIMIT))?;
         if let Some(out) = out {
             write_reports(out, target, &detection, &diagnosis);
         }
-        Some((detection, diagnosis))
+        Some(diagnosis)
     };
-    parallel_for_each(jobs, targets.len(), explain, |index, found| {
+    parallel_for_each(jobs, targets.len(), explain, |index, diagnosis| {
         let target = &targets[index];
-        let row = Row { target, found };
+        let row = Row { target, diagnosis };
         eprintln!("{}/{} {}", rows.len() + 1, targets.len(), row.to_line());
         rows.push((index, row));
     });
@@ -60,7 +57,7 @@ pub(super) fn check_causes(
     );
     rows.iter().for_each(|(_, row)| emit(row.to_line()));
     let rows: Vec<_> = rows.into_iter().map(|(_, row)| row).collect();
-    ExitCode::from(u8::from(!summarize(&rows)))
+    exit_code(summarize(&rows))
 }
 
 /// Writes the scenario, regression test and reports that a user would get for this failure.
@@ -70,34 +67,26 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
         None => CaseSource::Random,
     };
     let directory = out.join(target.exhibit.id);
-    let Diagnosis {
-        before,
-        small,
-        cause,
-        ..
-    } = diagnosis;
-    target.with_bug(|| {
+    let (small, cause) = (&diagnosis.small, &diagnosis.cause);
+    let written = target.with_bug(|| {
         let original = source.repro(detection.seed);
-        if let Err(error) = artifacts::write_analysis(&directory, small, cause, before.0, &original)
-        {
-            eprintln!("cannot write into {}: {error}", directory.display());
-        }
+        artifacts::write_analysis(&directory, small, cause, diagnosis.before.0, &original)
     });
+    if let Err(error) = written {
+        eprintln!("{}", artifacts::write_error(&directory, &error));
+    }
 }
 
 impl Row<'_> {
     fn to_line(&self) -> String {
         let bug_info = self.target.exhibit;
-        let Some((_, it)) = &self.found else {
+        let Some(it) = &self.diagnosis else {
             return format!("{}   no reproducible failure found", bug_info.id);
         };
         let [shrinking, needs, all] = it.took.map(|elapsed| elapsed.as_secs_f64());
         let needed = describe_faults(&it.cause.needed());
-        let note = if it.has_expected_faults(bug_info) {
-            ""
-        } else {
-            " (wrong)"
-        };
+        let is_correct = it.has_expected_faults(bug_info);
+        let note = if is_correct { "" } else { " (wrong)" };
         let number = |event: Option<u64>| event.map_or("-".to_owned(), |it| it.to_string());
         format!(
             "{}  {:>7}  {:>5}  {:>5.1}  {shrinking:>7.1}  {:<23}  {needs:>7.1}  {:>6}  {:>5}  {all:>7.1}  {}",
@@ -116,52 +105,33 @@ impl Row<'_> {
 /// Prints the totals over all bugs. Returns whether the required faults were identified correctly
 /// for every bug.
 fn summarize(rows: &[Row<'_>]) -> bool {
-    let found: Vec<_> = rows
+    let found = rows
         .iter()
-        .filter_map(|row| Some((row.target.exhibit, &row.found.as_ref()?.1)))
-        .collect();
-    let count = |predicate: &dyn Fn(&Diagnosis) -> bool| {
-        found.iter().filter(|(_, it)| predicate(it)).count()
-    };
-    let mut ratios: Vec<_> = found.iter().map(|(_, it)| it.ratio()).collect();
+        .filter_map(|row| Some((row.target.exhibit, row.diagnosis.as_ref()?)));
+    let mut ratios: Vec<_> = found.clone().map(|(_, it)| it.ratio()).collect();
     ratios.sort_by(f64::total_cmp);
     let median = ratios.get(ratios.len() / 2).copied().unwrap_or_default();
-    let slowest = |index: usize| {
-        found
-            .iter()
-            .map(|(_, it)| it.took[index].as_secs_f64())
-            .fold(0.0, f64::max)
-    };
+    let [minimizing, ablating, locating] = [0, 1, 2].map(|phase| {
+        let slowest = found.clone().map(|(_, it)| it.took[phase]).max();
+        format!("slowest {:.1} s", slowest.unwrap_or_default().as_secs_f64())
+    });
     let correct = found
-        .iter()
-        .filter(|(bug_info, it)| it.has_expected_faults(bug_info))
-        .count();
-    let near = count(&|it| {
-        it.distance()
-            .is_some_and(|distance| distance <= DISTANCE_MAX)
-    });
-    let all = rows.len();
-    emit(format_args!("{} of {all} bugs analyzed", found.len()));
-    emit(format_args!(
-        "minimization: {median:.1} times fewer events (median); slowest {:.1} s",
-        slowest(0)
-    ));
-    let handwritten = found.iter().filter_map(|(bug_info, it)| {
+        .clone()
+        .filter(|(bug, it)| it.has_expected_faults(bug));
+    let distances = found.clone().filter_map(|(_, it)| it.distance());
+    let near = distances.filter(|it| *it <= DISTANCE_MAX).count();
+    let relative_sizes = found.filter_map(|(bug, it)| {
         let ratio = it.small.events as f64 / it.written? as f64;
-        Some(format!("{} {ratio:.1}", bug_info.id))
+        Some(format!("{} {ratio:.1}", bug.id))
     });
-    let handwritten: Vec<_> = handwritten.collect();
+    let relative_sizes = relative_sizes.collect::<Vec<_>>().join(", ");
+    let (analyzed, correct, all) = (ratios.len(), correct.count(), rows.len());
     emit(format_args!(
-        "size relative to a scenario written directly for the bug: {}",
-        handwritten.join(", ")
-    ));
-    emit(format_args!(
-        "needed faults: correct for {correct} bugs; slowest {:.1} s",
-        slowest(1)
-    ));
-    emit(format_args!(
-        "origin: within {DISTANCE_MAX} events of where the bug triggered for {near} bugs; slowest {:.1} s",
-        slowest(2)
+        "{analyzed} of {all} bugs analyzed\n\
+         minimization: {median:.1} times fewer events (median); {minimizing}\n\
+         size relative to a scenario written directly for the bug: {relative_sizes}\n\
+         needed faults: correct for {correct} bugs; {ablating}\n\
+         origin: within {DISTANCE_MAX} events of where the bug triggered for {near} bugs; {locating}"
     ));
     correct == all
 }
@@ -176,30 +146,20 @@ pub(super) fn check_groups(
 ) -> ExitCode {
     let per_bug = failures.div_ceil(targets.len() as u64);
     let start = Instant::now();
-    let mut last_progress = start;
-    let grouping = Grouping::find(
-        targets,
-        per_bug,
-        SEARCH_SEED_STRIDE,
-        seeds_max,
-        jobs,
-        |found| {
-            if last_progress.elapsed() >= PROGRESS_INTERVAL {
-                last_progress = Instant::now();
-                eprintln!(
-                    "collected {found} of {} failures",
-                    per_bug * targets.len() as u64
-                );
-            }
-        },
-    );
+    let mut progress = ProgressTimer::start();
+    let total = per_bug * targets.len() as u64;
+    let show_progress = |found| {
+        if progress.is_due() {
+            eprintln!("collected {found} of {total} failures");
+        }
+    };
+    let from = SEARCH_SEED_STRIDE;
+    let grouping = Grouping::find(targets, per_bug, from, seeds_max, jobs, show_progress);
     emit("bug, failures   first violation in the group");
     for (index, group) in grouping.groups.iter().enumerate() {
         let bugs = grouping.bugs_of(index).into_iter();
         let bugs: Vec<_> = bugs.map(|(id, count)| format!("{id} {count}")).collect();
-        let Origin {
-            damage, occasion, ..
-        } = &group.origin;
+        let (damage, occasion) = (&group.origin.damage, group.origin.occasion);
         emit(format_args!(
             "{:<14}  {} ({} ...) {occasion}",
             bugs.join(", "),
@@ -212,7 +172,7 @@ pub(super) fn check_groups(
         "{correct} of {all} failures were grouped correctly (one group per bug) in {:.0} s",
         start.elapsed().as_secs_f64()
     ));
-    ExitCode::from(u8::from(correct * 100 < all * CORRECT_PERCENT_MIN))
+    exit_code(correct * 100 >= all * CORRECT_PERCENT_MIN)
 }
 
 fn describe_faults(kinds: &[&str]) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 
-use crate::cli::case_source::CaseSource;
+use super::case_source::CaseSource;
 
 /// The default seeds when no scenario is given.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
@@ -13,7 +13,29 @@ const DEFAULT_SEEDS: Range<u64> = 0..1000;
 /// least this many seeds run.
 pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 
-/// Which seeds of what, and how.
+/// The arguments that select a single run.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SeedArguments {
+    /// The seed to run.
+    seed: u64,
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
+    scenario: Option<String>,
+    /// Use the same configuration as `run --standard`.
+    #[arg(long, conflicts_with = "scenario")]
+    standard: bool,
+}
+
+impl SeedArguments {
+    /// Returns the selected case source and seed.
+    pub(crate) fn resolve(&self) -> Result<(CaseSource, u64), ScenarioError> {
+        match self.standard {
+            true => Ok((CaseSource::Standard, self.seed)),
+            false => Ok((find_one(self.scenario.as_deref())?, self.seed)),
+        }
+    }
+}
+
+/// The arguments that select a batch of runs.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RunArguments {
     /// Scenario files, directories, or names of scenarios in scenarios/.
@@ -85,19 +107,14 @@ pub(crate) fn cores() -> usize {
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
-    let (first, end) = text
-        .split_once("..")
-        .ok_or("expected A..B, such as 0..1000")?;
-    let parse = |part: &str| {
-        part.parse::<u64>()
-            .map_err(|error| format!("{part}: {error}"))
-    };
+    let bounds = text.split_once("..");
+    let (first, end) = bounds.ok_or("expected A..B, such as 0..1000")?;
+    let parse = |part: &str| part.parse().map_err(|error| format!("{part}: {error}"));
     let seeds = parse(first)?..parse(end)?;
     if seeds.is_empty() {
-        Err("the range is empty: B must be greater than A".to_owned())
-    } else {
-        Ok(seeds)
+        return Err("the range is empty: B must be greater than A".to_owned());
     }
+    Ok(seeds)
 }
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
@@ -121,13 +138,10 @@ pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> 
         return Ok(CaseSource::Random);
     };
     let mut found = scenario::find(path)?;
-    match (found.pop(), found.is_empty()) {
-        (Some(scenario), true) => Ok(CaseSource::Scenario(Box::new(scenario))),
-        _ => Err(ScenarioError::for_file(
-            path,
-            "expected exactly one scenario",
-        )),
-    }
+    let only = found.pop().filter(|_| found.is_empty());
+    let only =
+        only.ok_or_else(|| ScenarioError::for_file(path, "expected exactly one scenario"))?;
+    Ok(CaseSource::Scenario(Box::new(only)))
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use quorate_sim::cause::{Cause, Headline, Need, text};
 use quorate_sim::page::{self, Findings, HtmlReport};
@@ -15,26 +14,23 @@ use quorate_sim::run::Failure;
 use quorate_sim::scenario::{Scenario, write};
 use quorate_sim::shrink::{Failing, Shrinker, run_case};
 
+use super::case_source::CaseSource;
+use super::explain::explain;
 use super::failures::Failed;
-use super::{emit, interrupt};
-use crate::cli::case_source::CaseSource;
-use crate::cli::output::count;
-use crate::explain::explain;
-
-/// The time between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+use super::interrupt;
+use super::output::{ProgressTimer, count, emit_field};
 
 /// The file name of a failure's HTML report.
 const HTML_REPORT: &str = "page.html";
 /// The file name of a failure's text report.
 pub(super) const REPORT: &str = "report.txt";
 
-/// Returns the output directory to use without `--out`.
-pub(super) fn default_directory() -> PathBuf {
-    let target = Path::new("target");
-    match target.is_dir() {
-        true => target.join("quorate-sim"),
-        false => PathBuf::from("quorate-sim"),
+/// Returns the output directory, given the value of `--out`.
+pub(super) fn root(out: &Option<PathBuf>) -> PathBuf {
+    match out {
+        Some(out) => out.clone(),
+        None if Path::new("target").is_dir() => PathBuf::from("target/quorate-sim"),
+        None => PathBuf::from("quorate-sim"),
     }
 }
 
@@ -49,7 +45,7 @@ pub(super) fn write_initial_report(
     out: &Path,
     failed: &Failed<'_>,
 ) -> (Headline, Result<PathBuf, String>) {
-    let (source, seed, failure) = (failed.subject, failed.seed, &failed.failure);
+    let (source, seed, failure) = (failed.source, failed.seed, &failed.failure);
     let (report, record) = record(|| source.run(seed, false));
     let command = source.repro(seed);
     let headline = Headline::new(failure, &record, &command);
@@ -68,38 +64,29 @@ pub(super) fn write_initial_report(
              To reproduce:\n{command}\n"
         );
         fs::write(directory.join(REPORT), report)?;
-        page::write(
-            &directory.join(HTML_REPORT),
-            &HtmlReport {
-                title: &source.describe(seed),
-                command: &command,
-                schedule: &schedule,
-                record: &record,
-                failure: Some(failure),
-                findings: Findings::default(),
-            },
-        )
+        let html = HtmlReport {
+            title: &source.describe(seed),
+            command: &command,
+            schedule: &schedule,
+            record: &record,
+            failure: Some(failure),
+            findings: Findings::default(),
+        };
+        page::write(&directory.join(HTML_REPORT), &html)
     };
-    let written = match write() {
-        Ok(()) => Ok(directory),
-        Err(error) => Err(format!(
-            "cannot write into {}: {error}",
-            directory.display()
-        )),
-    };
-    (headline, written)
+    let written = write().map_err(|error| write_error(&directory, &error));
+    (headline, written.map(|()| directory))
+}
+
+/// Describes a failure to write the reports into `directory`.
+pub(super) fn write_error(directory: &Path, error: &io::Error) -> String {
+    format!("cannot write into {}: {error}", directory.display())
 }
 
 /// Prints the paths of the text report and the HTML report in a directory.
 pub(super) fn print_paths(directory: &Path) {
-    emit(format_args!(
-        "Full report:   {}",
-        directory.join(REPORT).display()
-    ));
-    emit(format_args!(
-        "HTML report:   {}",
-        directory.join(HTML_REPORT).display()
-    ));
+    emit_field("Full report:", directory.join(REPORT).display());
+    emit_field("HTML report:", directory.join(HTML_REPORT).display());
 }
 
 /// Describes how much the run named by `seed` was shrunk, for the "Minimized:" line.
@@ -132,11 +119,10 @@ pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
 /// Prints progress on stderr.
 pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing {
     let (first, current) = (failing.events, AtomicU64::new(failing.events));
-    let last_progress = Mutex::new(Instant::now());
+    let progress = Mutex::new(ProgressTimer::start());
     let show_progress = || {
-        let mut last_progress = last_progress.lock().unwrap_or_else(PoisonError::into_inner);
-        if last_progress.elapsed() >= PROGRESS_INTERVAL {
-            *last_progress = Instant::now();
+        let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if progress.is_due() {
             let current = current.load(Ordering::Relaxed);
             eprintln!(
                 "minimizing: down from {first} to {current} events (Ctrl-C keeps this result)"
@@ -210,10 +196,8 @@ pub(super) fn write_minimized(directory: &Path, small: &Failing) -> io::Result<P
     let file = directory.join(format!("{name}.toml"));
     fs::write(&file, &scenario)?;
     let test = to_regression_test(&name, &scenario, &small.failure);
-    fs::write(
-        directory.join(format!("{}.rs", name.replace('-', "_"))),
-        test,
-    )?;
+    let test_file = format!("{}.rs", name.replace('-', "_"));
+    fs::write(directory.join(test_file), test)?;
     Ok(file)
 }
 
@@ -237,10 +221,8 @@ pub(super) fn write_analysis(
     let failure = report.failure.as_ref();
     let failure = failure
         .ok_or_else(|| io::Error::other("the minimized scenario passed when it was rerun"))?;
-    let (analysis, details) = (
-        text::explain(cause, small, faults_before),
-        text::first_look(failure, &record),
-    );
+    let analysis = text::explain(cause, small, faults_before);
+    let details = text::first_look(failure, &record);
     let command = source.repro(seed);
     let headline = Headline::new(failure, &record, &command).with_cause(cause, small);
     let report = format!(
@@ -249,18 +231,15 @@ pub(super) fn write_analysis(
         file.display()
     );
     fs::write(directory.join(REPORT), report)?;
-    page::write_with_headline(
-        &directory.join(HTML_REPORT),
-        &HtmlReport {
-            title: &source.describe(seed),
-            command: &command,
-            schedule: &explain(&source, seed),
-            record: &record,
-            failure: Some(failure),
-            findings: page_findings(cause, scenario),
-        },
-        &headline,
-    )?;
+    let html = HtmlReport {
+        title: &source.describe(seed),
+        command: &command,
+        schedule: &explain(&source, seed),
+        record: &record,
+        failure: Some(failure),
+        findings: page_findings(cause, scenario),
+    };
+    page::write_with_headline(&directory.join(HTML_REPORT), &html, &headline)?;
     Ok((file, headline))
 }
 

@@ -12,7 +12,7 @@ use quorate_sim::cause::Headline;
 use quorate_sim::record::Record;
 use quorate_sim::run::{Failure, SeedReport};
 
-use crate::cli::case_source::CaseSource;
+use super::case_source::CaseSource;
 
 /// The CPU time after which a run is reported as hung. No finite run takes this long on any
 /// machine.
@@ -108,10 +108,7 @@ impl Batch<'_> {
         let start = Instant::now();
         let next = AtomicUsize::new(0);
         let running: Running = Mutex::new((0..self.jobs).map(|_| None).collect());
-        let is_past_limit = || {
-            self.time_limit
-                .is_some_and(|limit| start.elapsed() >= limit)
-        };
+        let is_past_limit = || self.time_limit.is_some_and(|it| start.elapsed() >= it);
         std::thread::scope(|scope| {
             let (sender, receiver) = channel();
             for job in 0..self.jobs {
@@ -154,22 +151,17 @@ impl Batch<'_> {
     /// Reports a run that has exceeded `HANG_TIMEOUT` and exits the process, because a spinning
     /// thread cannot be canceled.
     fn exit_if_hung(&self, running: &Running) {
-        let hung = lock(running)
-            .iter()
-            .flatten()
-            .find_map(|(source, seed, timer)| {
-                (timer.elapsed() > HANG_TIMEOUT).then_some((*source, *seed))
-            });
-        let Some((source, seed)) = hung else {
+        let running = lock(running);
+        let mut runs = running.iter().flatten();
+        let Some(&(source, seed, _)) = runs.find(|(.., timer)| timer.elapsed() > HANG_TIMEOUT)
+        else {
             return;
         };
         let (source, seconds) = (&self.sources[source], HANG_TIMEOUT.as_secs());
+        let name = source.describe(seed);
         let failure = Failure {
             checker: "Simulation hang".to_owned(),
-            message: format!(
-                "{} is still running after {seconds} s of CPU time",
-                source.describe(seed)
-            ),
+            message: format!("{name} is still running after {seconds} s of CPU time"),
         };
         let mut headline = Headline::new(&failure, &Record::default(), source.repro(seed));
         headline.hint = "the end of the trace that the command below prints".to_owned();

@@ -106,11 +106,17 @@ impl CaseSource {
 /// Returns the shell command that runs the simulator with `arguments`, keeping the current features
 /// and injected bug.
 pub(crate) fn cargo_run(arguments: &str) -> String {
-    #[cfg(feature = "museum")]
-    let (features, bug) = (" --features museum", quorate_sim::museum::argument());
-    #[cfg(not(feature = "museum"))]
-    let (features, bug) = ("", "");
+    let features = cfg!(feature = "museum").then_some(" --features museum");
+    let (features, bug) = (features.unwrap_or_default(), bug_argument());
     format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug}")
+}
+
+/// Returns the argument that injects the active bug, with a leading space. Empty if there is none.
+pub(crate) fn bug_argument() -> String {
+    #[cfg(feature = "museum")]
+    return quorate_sim::museum::argument();
+    #[cfg(not(feature = "museum"))]
+    String::new()
 }
 
 /// Quotes a path for a POSIX shell, if necessary.

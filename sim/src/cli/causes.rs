@@ -57,7 +57,7 @@ pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) ->
         findings.push(match analysis {
             Ok(it) => Finding {
                 minimized: artifacts::describe_minimized(
-                    &seeds[0].subject.describe(seeds[0].seed),
+                    &seeds[0].source.describe(seeds[0].seed),
                     it.events_before,
                     &it.smallest,
                 ),
@@ -89,20 +89,18 @@ pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, events_max: u64) {
 /// early on Ctrl-C.
 fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
     let mut origins = Vec::new();
-    for batch in failures
-        .chunks(PROGRESS_BATCH)
-        .take_while(|_| !interrupt::is_requested())
-    {
-        if failures.len() > PROGRESS_BATCH {
-            eprintln!(
-                "grouping failures by cause: {} of {} done",
-                origins.len(),
-                failures.len()
-            );
+    let total = failures.len();
+    for batch in failures.chunks(PROGRESS_BATCH) {
+        if interrupt::is_requested() {
+            break;
+        }
+        if total > PROGRESS_BATCH {
+            let done = origins.len();
+            eprintln!("grouping failures by cause: {done} of {total} done");
         }
         origins.extend(parallel_map(cores(), batch.len() as u64, |number| {
             let failed = &batch[number as usize];
-            Origin::find(&failed.subject.case(failed.seed))
+            Origin::find(&failed.source.case(failed.seed))
         }));
     }
     let numbered = origins.into_iter().enumerate();
@@ -114,23 +112,21 @@ fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
 /// Shrinks a failing run, analyzes its cause, and writes its scenario, regression test, text report
 /// and HTML report.
 fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> AnalysisResult {
-    let (source, seed) = (failed.subject, failed.seed);
+    let (source, seed) = (failed.source, failed.seed);
     if interrupt::is_requested() {
         return Err("interrupted".to_owned());
     }
     if events_max == 0 {
         return Err("--shrink-limit was reached".to_owned());
     }
-    eprintln!(
-        "minimizing {} (Ctrl-C to stop early)",
-        source.describe(seed)
-    );
+    let name = source.describe(seed);
+    eprintln!("minimizing {name} (Ctrl-C to stop early)");
     let failing = artifacts::reproduce(source, seed)
         .ok_or("the failure does not recur when the run is written as a scenario")?;
     let events_before = failing.events;
     let smallest = artifacts::shrink(failing, cores(), events_max);
     let directory = artifacts::directory(out, source, seed);
-    let write_error = |error| format!("cannot write into {}: {error}", directory.display());
+    let write_error = |error| artifacts::write_error(&directory, &error);
     if interrupt::is_requested() {
         let file = artifacts::write_minimized(&directory, &smallest).map_err(write_error)?;
         return Err(format!(
@@ -154,11 +150,7 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> Analysis
 
 fn to_json(group: &Group, result: &AnalysisResult, failures: &[Failed<'_>]) -> Value {
     let seeds = group.failures.iter().map(|number| {
-        let Failed {
-            subject: source,
-            seed,
-            ..
-        } = &failures[*number];
+        let Failed { source, seed, .. } = &failures[*number];
         json!({"scenario": source.scenario().map(|it| &it.name), "seed": seed})
     });
     let seeds: Vec<_> = seeds.collect();
@@ -169,13 +161,7 @@ fn to_json(group: &Group, result: &AnalysisResult, failures: &[Failed<'_>]) -> V
             return json!({"unexplained": reason, "origin": origin, "failures": seeds});
         }
     };
-    let Analysis {
-        smallest,
-        cause,
-        file,
-        headline,
-        ..
-    } = analysis;
+    let (smallest, cause) = (&analysis.smallest, &analysis.cause);
     json!({
         "cause": smallest.failure.checker,
         "way": smallest.failure.signature(),
@@ -184,9 +170,9 @@ fn to_json(group: &Group, result: &AnalysisResult, failures: &[Failed<'_>]) -> V
         "first_difference": cause.difference.as_ref().map(|it| it.sentence()),
         "failures": seeds,
         "events": smallest.events,
-        "smallest": file.display().to_string(),
-        "repro": headline.command,
-        "headline": headline.to_string(),
+        "smallest": analysis.file.display().to_string(),
+        "repro": analysis.headline.command,
+        "headline": analysis.headline.to_string(),
     })
 }
 

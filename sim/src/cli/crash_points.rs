@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use quorate_sim::crash_points::SWEEPS;
 
-use super::emit;
-use crate::cli::case_source::cargo_run;
+use super::case_source::cargo_run;
+use super::output::verdict;
+use super::{emit, exit_code};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CrashPoints {
@@ -33,15 +34,8 @@ impl CrashPoints {
             emit(format_args!("{headline}\n"));
         }
         results.iter().for_each(emit);
-        let verdict = if headline.is_some() {
-            "FAILED"
-        } else {
-            "PASSED"
-        };
-        emit(format_args!(
-            "{verdict} in {:.1} s",
-            start.elapsed().as_secs_f64()
-        ));
-        ExitCode::from(u8::from(headline.is_some()))
+        let (passed, seconds) = (headline.is_none(), start.elapsed().as_secs_f64());
+        emit(format_args!("{} in {seconds:.1} s", verdict(passed)));
+        exit_code(passed)
     }
 }

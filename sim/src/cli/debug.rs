@@ -4,32 +4,22 @@ use std::io::{IsTerminal as _, Write as _, stdin, stdout};
 use std::process::ExitCode;
 
 use quorate_sim::debug::Session;
-use quorate_sim::scenario::ScenarioError;
 
-use super::arguments::find_one;
-use super::emit;
-use crate::cli::case_source::CaseSource;
+use super::arguments::SeedArguments;
+use super::{CommandResult, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Debug {
-    /// The seed to run.
-    seed: u64,
-    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
-    scenario: Option<String>,
-    /// Use the same configuration as `run --standard`.
-    #[arg(long, conflicts_with = "scenario")]
-    standard: bool,
+    #[command(flatten)]
+    run: SeedArguments,
 }
 
 impl Debug {
     /// Executes commands from stdin until `quit` or end of input. If stdin is not a terminal, an
     /// invalid command exits with code 2.
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let source = match self.standard {
-            true => CaseSource::Standard,
-            false => find_one(self.scenario.as_deref())?,
-        };
-        let mut session = Session::new(source.case(self.seed));
+    pub(super) fn run(&self) -> CommandResult {
+        let (source, seed) = self.run.resolve()?;
+        let mut session = Session::new(source.case(seed));
         let verdict = match &session.report().failure {
             Some(failure) => format!(
                 "failed: {} ({}). Type `why` for the evidence",
@@ -38,10 +28,8 @@ impl Debug {
             ),
             None => "passed".to_owned(),
         };
-        emit(format_args!(
-            "{} {verdict}.\nType `help` for a list of commands.",
-            source.describe(self.seed)
-        ));
+        emit(format_args!("{} {verdict}.", source.describe(seed)));
+        emit("Type `help` for a list of commands.");
         let is_interactive = stdin().is_terminal();
         loop {
             if is_interactive {
@@ -52,8 +40,7 @@ impl Debug {
                 Ok(0) => return Ok(ExitCode::SUCCESS),
                 Ok(_) => {}
                 Err(error) => {
-                    eprintln!("cannot read a command from stdin: {error}");
-                    return Ok(ExitCode::from(2));
+                    return Err(format!("cannot read a command from stdin: {error}").into());
                 }
             }
             let line = line.trim();
@@ -66,10 +53,7 @@ impl Debug {
                 line => match session.execute(line) {
                     Ok(response) => emit(response),
                     Err(error) if is_interactive => emit(error),
-                    Err(error) => {
-                        eprintln!("{error}");
-                        return Ok(ExitCode::from(2));
-                    }
+                    Err(error) => return Err(error.into()),
                 },
             }
         }

@@ -1,13 +1,14 @@
 //! The determinism check: runs each seed in two processes and compares the trace hashes.
 
 use std::io;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 
-use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
-use crate::cli::arguments::RunArguments;
-use crate::cli::output::{count, emit};
+use super::arguments::RunArguments;
+use super::case_source::{bug_argument, cargo_run};
+use super::output::{count, emit, verdict};
+use super::{CommandResult, exit_code};
 
 /// A seed whose two runs produced different traces.
 struct Difference {
@@ -19,21 +20,15 @@ struct Difference {
 }
 
 /// Runs `check-determinism`. The exit code is 1 if the traces of any seed differ.
-pub(crate) fn check(arguments: &RunArguments) -> Result<ExitCode, ScenarioError> {
+pub(crate) fn check(arguments: &RunArguments) -> CommandResult {
     let sources = arguments.sources()?;
     let sources = sources.iter().filter(|source| source.skipped().is_none());
     let seeds = arguments.range();
     let runs = sources.count() as u64 * (seeds.end - seeds.start);
-    Ok(match compare(arguments, runs) {
-        Ok(differing) => {
-            print_result(arguments, runs, &differing);
-            ExitCode::from(u8::from(!differing.is_empty()))
-        }
-        Err(error) => {
-            eprintln!("cannot run the simulator in a child process: {error}");
-            ExitCode::from(2)
-        }
-    })
+    let differing = compare(arguments, runs)
+        .map_err(|error| format!("cannot run the simulator in a child process: {error}"))?;
+    print_result(arguments, runs, &differing);
+    Ok(exit_code(differing.is_empty()))
 }
 
 /// Runs all seeds in two child processes, and returns the seeds whose trace hashes differ.
@@ -46,10 +41,7 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     if arguments.standard {
         args.push("--standard");
     }
-    let first = start(&args)?;
-    let second = start(&args)?;
-    let (first, second) = (first.wait_with_output()?, second.wait_with_output()?);
-    let (first, second) = (sorted_lines(&first.stdout), sorted_lines(&second.stdout));
+    let [first, second] = run_twice(&args)?.map(|output| sorted_lines(&output));
     if first.len() as u64 != runs || second.len() as u64 != runs {
         return Err(io::Error::other("the process exited before its last seed"));
     }
@@ -67,14 +59,24 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     Ok(differing)
 }
 
-fn start(args: &[&str]) -> io::Result<std::process::Child> {
+/// Returns the command that runs this binary with `args` and the currently injected bug.
+fn child_command(args: &[&str]) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(args).stdout(Stdio::piped()).spawn()
+    command.args(args).args(bug_argument().split_whitespace());
+    command.stdout(Stdio::piped());
+    Ok(command)
+}
+
+/// Runs this binary with `args` in two concurrent processes, and returns the output of each.
+fn run_twice(args: &[&str]) -> io::Result<[String; 2]> {
+    let mut command = child_command(args)?;
+    let (first, second) = (command.spawn()?, command.spawn()?);
+    let outputs = [first.wait_with_output()?, second.wait_with_output()?];
+    Ok(outputs.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
 /// Parses the output of `run --hashes` into sorted `((scenario argument, seed), hash)` tuples.
-fn sorted_lines(output: &[u8]) -> Vec<((String, u64), String)> {
-    let text = String::from_utf8_lossy(output);
+fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     let parse = |line: &str| {
         let (seed, rest) = line.split_once(' ')?;
         let hash = rest.split(' ').next()?;
@@ -91,16 +93,9 @@ fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     let seed = seed.to_string();
     let mut args = vec!["repro", seed.as_str()];
     args.extend(Some(argument.trim_start()).filter(|argument| !argument.is_empty()));
-    let first = start(&args)?.wait_with_output()?.stdout;
-    let second = start(&args)?.wait_with_output()?.stdout;
-    let (first, second) = (
-        String::from_utf8_lossy(&first),
-        String::from_utf8_lossy(&second),
-    );
-    let differing = first
-        .lines()
-        .zip(second.lines())
-        .find(|(one, other)| one != other);
+    let [first, second] = run_twice(&args)?;
+    let mut pairs = first.lines().zip(second.lines());
+    let differing = pairs.find(|(one, other)| one != other);
     Ok(differing.map_or_else(
         || "the trace hashes differ, but the printed traces are identical".to_owned(),
         |(one, other)| format!("{one} | {other}"),
@@ -110,7 +105,7 @@ fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
 /// Returns the shell command that repeats the determinism check for this seed.
 fn repro_command(difference: &Difference) -> String {
     let Difference { seed, argument, .. } = difference;
-    format!("cargo run --release -p quorate-sim -- check-determinism{argument} --seed {seed}")
+    cargo_run(&format!("check-determinism{argument} --seed {seed}"))
 }
 
 fn print_result(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
@@ -128,24 +123,36 @@ fn print_result(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
         return;
     }
     for difference in differing {
-        let Difference {
-            seed,
-            argument,
-            event,
-        } = difference;
+        let (seed, argument, event) = (difference.seed, &difference.argument, &difference.event);
         emit(format_args!(
             "seed {seed}{argument} is NOT deterministic; first difference: {event}"
         ));
         emit(format_args!("  {}", repro_command(difference)));
     }
-    let verdict = if differing.is_empty() {
-        "PASSED"
-    } else {
-        "FAILED"
-    };
+    let (verdict, seeds) = (verdict(differing.is_empty()), count(runs, "seed"));
     emit(format_args!(
-        "{verdict}: ran {} twice, {} with different traces",
-        count(runs, "seed"),
+        "{verdict}: ran {seeds} twice, {} with different traces",
         differing.len()
     ));
+}
+
+#[cfg(all(test, feature = "museum"))]
+mod tests {
+    use clap::Parser as _;
+    use quorate_core::museum::{Bug, inject};
+
+    use super::*;
+    use crate::cli::Arguments;
+
+    #[test]
+    fn child_processes_run_with_the_injected_bug() {
+        for bug in [Some(Bug::ReadByLease), None] {
+            inject(bug);
+            for args in [["run", "--hashes"], ["repro", "7"]] {
+                let command = child_command(&args).unwrap();
+                let line = std::iter::once(command.get_program()).chain(command.get_args());
+                assert_eq!(Arguments::try_parse_from(line).unwrap().injected_bug, bug);
+            }
+        }
+    }
 }

@@ -1,12 +1,18 @@
-//! The `explain` subcommand: prints the configuration that a seed generates.
+//! The `explain` subcommand: prints the configuration that a seed generates (cluster settings,
+//! workload and fault schedule). Failure reports include the same text.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
-use quorate_sim::scenario::ScenarioError;
+use quorate_sim::cause::{fault_label, seconds};
+use quorate_sim::load::{self, Group, WatchStart, Work};
+use quorate_sim::options::Options;
+use quorate_sim::plan::{Alteration, Direction, Fault, Kind, RotTarget, Shape, Target, Trigger};
 
 use super::arguments::find_one;
-use super::emit;
-use crate::explain::explain;
+use super::case_source::CaseSource;
+use super::output::count;
+use super::{CommandResult, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Explain {
@@ -18,9 +24,243 @@ pub(super) struct Explain {
 }
 
 impl Explain {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let source = find_one(self.scenario.as_deref())?;
-        emit(explain(&source, self.seed));
+    pub(super) fn run(&self) -> CommandResult {
+        emit(explain(&find_one(self.scenario.as_deref())?, self.seed));
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Returns the cluster settings, workload and fault schedule of `seed` as text.
+pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
+    let concrete = source.concrete(seed);
+    let mut text = format!("Configuration of {}:\n", source.describe(seed));
+    let options = &concrete.options;
+    for (name, line) in settings(options) {
+        text += &format!("  {name:<9} {line}\n");
+    }
+    for group in &options.load.groups {
+        text += &format!("  workload  {}\n", load(group));
+    }
+    let mut by_time: Vec<_> = options.plan.iter().enumerate().collect();
+    by_time.sort_by_key(|(_, fault)| fault.from.latest_ns());
+    for (index, fault) in by_time {
+        let line = fault_line(fault, &options.plan);
+        text += &format!("  fault {index:>3} {line}\n");
+    }
+    for id in &concrete.absent {
+        text += &format!("  omitted   {id}: not selected for this seed\n");
+    }
+    text
+}
+
+fn settings(options: &Options) -> [(&'static str, String); 6] {
+    let ns = Duration::from_nanos;
+    let suffix_if = |condition: bool, text: &str| match condition {
+        true => format!(", {text}"),
+        false => String::new(),
+    };
+    let (storage, disk, network) = (&options.storage, &options.disk, &options.network);
+    let limit = |number: u64, unit: &str, none: bool| match none {
+        true => "unlimited".to_owned(),
+        false => format!("{number} {unit}"),
+    };
+    let cluster = format!(
+        "{}, heartbeat {:?}, election timeout {} heartbeats{}, request timeout {:?}",
+        count(options.members, "member"),
+        options.tick,
+        options.election_ticks,
+        suffix_if(options.pre_vote, "pre-vote on"),
+        options.request_timeout,
+    );
+    let time = format!(
+        "workload and faults for {:?}, restart delay about {:?}{}{}",
+        ns(options.safety_ns),
+        ns(options.restart_ns),
+        suffix_if(options.core_first, "only a quorum heals at first"),
+        suffix_if(options.final_power_loss, "final power loss on all members"),
+    );
+    let storage = format!(
+        "checkpoint after {} B, Raft log cache {} B, max append {} B, WAL segments {} B{}, input batching {:?}",
+        storage.checkpoint_bytes_min,
+        storage.log_bytes_in_memory_max,
+        storage.append_bytes_max,
+        storage.segment_bytes,
+        suffix_if(storage.prepares_segments, "preallocated"),
+        ns(storage.turn_ns),
+    );
+    let disk = format!(
+        "write latency {:?}, fsync latency {:?}, {} stalls, {} torn writes",
+        ns(disk.write_ns),
+        ns(disk.sync_ns),
+        ppm(disk.stall_ppm),
+        ppm(disk.torn_ppm),
+    );
+    let queue_max = network.queue_max;
+    let held = "partitions delay messages instead of dropping them";
+    let links = format!(
+        "latency {:?}, {} lost, {} duplicated, {} reordered, bandwidth {}, queue {}{}",
+        ns(network.delay_ns),
+        ppm(network.loss_ppm),
+        ppm(network.repeat_ppm),
+        ppm(network.overtake_ppm),
+        limit(network.bandwidth, "B/s", network.bandwidth == 0),
+        limit(queue_max.into(), "messages", queue_max == u32::MAX),
+        suffix_if(network.hold, held),
+    );
+    let deviation = options.clocks.rate_ppm as f64 / 10_000.0;
+    let resets = "every process starts at the same wall clock time";
+    let resets = suffix_if(options.clocks.forget, resets);
+    [
+        ("cluster", cluster),
+        ("time", time),
+        ("storage", storage),
+        ("disk", disk),
+        ("network", links),
+        ("clocks", format!("drift up to {deviation}%{resets}")),
+    ]
+}
+
+/// Formats parts per million as a percentage.
+fn ppm(rate: u32) -> String {
+    format!("{}%", f64::from(rate) / 10_000.0)
+}
+
+fn load(group: &Group) -> String {
+    let think_time = Duration::from_nanos(group.think_ns);
+    let target = match group.target {
+        load::Target::Any => "on random members",
+        load::Target::Each => "spread over the members",
+        load::Target::Leader => "on the leader",
+        load::Target::Follower => "on followers",
+    };
+    format!(
+        "{:<18} {} {target}, {}, values up to {} B, think time {think_time:?}{}",
+        group.work.name(),
+        count(group.clients, "client"),
+        count(group.keys, "key"),
+        group.value_bytes_max,
+        work_details(&group.work),
+    )
+}
+
+fn work_details(work: &Work) -> String {
+    match work {
+        Work::Mixed {
+            compaction_ppm,
+            lease_ppm,
+            lease_ttl_max,
+        } => format!(
+            "; {} compactions, {} lease operations, TTL up to {lease_ttl_max} s",
+            ppm(*compaction_ppm),
+            ppm(*lease_ppm)
+        ),
+        Work::Lease(it) | Work::Lock(it) | Work::Election(it) => format!(
+            "; TTL up to {} s, held for about {:?}, {} left to expire",
+            it.ttl_max,
+            Duration::from_nanos(it.hold_ns),
+            ppm(it.silent_ppm)
+        ),
+        Work::Watch(it) => {
+            let start = match it.start {
+                None => "a random revision".to_owned(),
+                Some(WatchStart::Now) => "the current revision".to_owned(),
+                Some(WatchStart::Beginning) => "the first revision".to_owned(),
+                Some(WatchStart::Compacted) => "a compacted revision".to_owned(),
+                Some(WatchStart::Past { behind_max }) => {
+                    format!("up to {behind_max} revisions back")
+                }
+                Some(WatchStart::Future {
+                    ahead_min,
+                    ahead_max,
+                }) => format!("{ahead_min} to {ahead_max} revisions ahead"),
+            };
+            format!(
+                "; from {start}, up to {} per stream, {} progress requests or reconnects",
+                it.watches_max,
+                ppm(it.restless_ppm)
+            )
+        }
+        Work::Compaction { behind_max } => format!("; keeps up to {behind_max} revisions"),
+        _ => String::new(),
+    }
+}
+
+fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
+    let target = match fault.target {
+        Target::SameAs(other) => format!("same as {}", plan[other].name),
+        Target::NotSameAs(other) => format!("not that of {}", plan[other].name),
+        Target::Member(number) => format!("m{number}"),
+        Target::Any => "any member".to_owned(),
+        Target::Leader => "the leader".to_owned(),
+        Target::Follower => "a follower".to_owned(),
+    };
+    let from = describe_trigger(&fault.from, "at");
+    let label = fault_label(fault.kind.name());
+    let mut line = format!("{:<22} {from}: {label}", fault.name);
+    line.extend(fault_details(&fault.kind).map(|details| format!(" ({details})")));
+    if !fault.kind.is_momentary() {
+        line += &format!(" {}", describe_trigger(&fault.until, "for"));
+    }
+    format!("{line}, target: {target}")
+}
+
+fn fault_details(kind: &Kind) -> Option<String> {
+    Some(match kind {
+        Kind::Fuse(operations) => format!("after {}", count(*operations, "disk operation")),
+        Kind::FullDisk(bytes) => format!("{bytes} B free"),
+        Kind::SlowDisk(factor) | Kind::SlowLinks(factor) => format!("{factor} times slower"),
+        Kind::Rot(RotTarget::Anywhere) => "in any file".to_owned(),
+        Kind::Rot(RotTarget::Log) => "in the WAL".to_owned(),
+        Kind::Rot(RotTarget::Image) => "in the checkpoint".to_owned(),
+        Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
+        Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
+        Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
+        Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
+        Kind::Partition(shape, direction) => partition(*shape, *direction),
+        Kind::Flap(shape, direction, period_ns) => {
+            let (shape, period) = (
+                partition(*shape, *direction),
+                Duration::from_nanos(*period_ns),
+            );
+            format!("{shape}, toggles every {period:?}")
+        }
+        Kind::LossyLinks(rate) => ppm(*rate),
+        Kind::NarrowLinks(bytes) => format!("{bytes} B/s"),
+        Kind::ClockRate(rate_ppm) => format!("{} times real time", *rate_ppm as f64 / 1e6),
+        Kind::WallJump(by_ms) => format!("{by_ms:+} ms"),
+        _ => return None,
+    })
+}
+
+fn partition(shape: Shape, direction: Direction) -> String {
+    let shape = match shape {
+        Shape::Isolate => "target isolated".to_owned(),
+        Shape::Split(size) => format!("group of {size} isolated"),
+        Shape::Halves => "two halves".to_owned(),
+        Shape::Bridge => "two halves bridged by the target".to_owned(),
+        Shape::Shatter => "all members isolated".to_owned(),
+    };
+    match direction {
+        Direction::Both => shape,
+        Direction::Out => shape + ", outbound only",
+        Direction::In => shape + ", inbound only",
+    }
+}
+
+fn describe_trigger(trigger: &Trigger, word: &str) -> String {
+    match trigger {
+        Trigger::At(at_ns) => format!("{word} {}", seconds(*at_ns)),
+        Trigger::When {
+            predicate,
+            at_most_ns,
+        } => {
+            let word = if word == "at" { "when" } else { "until" };
+            let is_limited = *at_most_ns < 24 * 3600 * 1_000_000_000;
+            let limit = match is_limited {
+                true => format!(" (or {})", seconds(*at_most_ns)),
+                false => String::new(),
+            };
+            format!("{word} {}{limit}", predicate.text)
+        }
     }
 }

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use quorate_sim::cause::{Headline, text};
 use quorate_sim::run::Failure;
 
+use super::case_source::CaseSource;
+use super::output::{count, emit_field, list};
 use super::{artifacts, emit};
-use crate::cli::case_source::CaseSource;
-use crate::cli::output::{count, list};
 
 /// The maximum number of causes that are printed in full. The rest get one line each, so that the
 /// first report stays on the screen.
@@ -18,7 +18,7 @@ const SEEDS_LISTED_MAX: usize = 8;
 
 /// A seed that failed.
 pub(super) struct Failed<'a> {
-    pub(super) subject: &'a CaseSource,
+    pub(super) source: &'a CaseSource,
     pub(super) seed: u64,
     pub(super) failure: Failure,
 }
@@ -52,23 +52,22 @@ impl<'a> Finding<'a> {
 
     fn print(&self, is_verbose: bool) {
         emit(format_args!("{}\n", self.headline));
-        let detail = |label: &str, text: &str| emit(format_args!("{label:<14} {text}"));
-        detail("Property:", self.rule);
-        detail("Failing seeds:", &self.list_seeds(is_verbose));
-        detail("Minimized:", &self.minimized);
+        emit_field("Property:", self.rule);
+        emit_field("Failing seeds:", self.list_seeds(is_verbose));
+        emit_field("Minimized:", &self.minimized);
         match &self.directory {
             Ok(directory) => artifacts::print_paths(directory),
-            Err(error) => detail("Full report:", error),
+            Err(error) => emit_field("Full report:", error),
         }
         emit("");
     }
 
     fn list_seeds(&self, is_verbose: bool) -> String {
         let mut seeds = self.seeds.clone();
-        seeds.sort_by_key(|it| (it.subject.name(), it.seed));
+        seeds.sort_by_key(|it| (it.source.name(), it.seed));
         let mut previous = None;
         let names = seeds.iter().map(|it| {
-            let scenario = it.subject.scenario().map(|it| &it.name);
+            let scenario = it.source.scenario().map(|it| &it.name);
             match scenario.filter(|name| previous.replace(*name) != Some(*name)) {
                 Some(name) => format!("{name} seed {}", it.seed),
                 None => it.seed.to_string(),
@@ -91,11 +90,8 @@ pub(super) fn by_property<'a>(
 ) -> Vec<Finding<'a>> {
     let mut groups: Vec<Vec<&Failed<'_>>> = Vec::new();
     for failed in failures {
-        let checker = &failed.failure.checker;
-        match groups
-            .iter_mut()
-            .find(|it| it[0].failure.checker == *checker)
-        {
+        let is_same = |other: &Failed<'_>| other.failure.checker == failed.failure.checker;
+        match groups.iter_mut().find(|group| is_same(group[0])) {
             Some(group) => group.push(failed),
             None => groups.push(vec![failed]),
         }

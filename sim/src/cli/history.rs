@@ -9,10 +9,10 @@ use quorate_sim::history::{self, read_lines, write_elle, write_line, write_porcu
 use quorate_sim::load::{Group, Work};
 use quorate_sim::record::record;
 use quorate_sim::run::run_at_most;
-use quorate_sim::scenario::ScenarioError;
 
+use super::CommandResult;
 use super::arguments::find_one;
-use crate::cli::case_source::CaseSource;
+use super::case_source::CaseSource;
 
 /// The number of clients and keys of the register workload that is added to a run without one.
 const REGISTER_WORKLOAD: (u64, u64) = (3, 2);
@@ -43,35 +43,23 @@ enum Format {
 }
 
 impl History {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
+    pub(super) fn run(&self) -> CommandResult {
+        let failed = |reason| format!("cannot export the history of {}: {reason}", self.of);
         let history = match self.of.parse() {
             Ok(seed) => simulate_history(seed, &find_one(self.scenario.as_deref())?),
-            Err(_) => match read_history(Path::new(&self.of)) {
-                Ok(history) => history,
-                Err(error) => return Ok(self.fail(&error)),
-            },
+            Err(_) => read_history(Path::new(&self.of)).map_err(failed)?,
         };
         let text = match self.format {
             Format::Lines => history.0.iter().map(|it| write_line(it) + "\n").collect(),
             Format::Elle => write_elle(&history),
-            Format::Porcupine => match write_porcupine(&history) {
-                Ok(text) => text,
-                Err(fault) => return Ok(self.fail(&fault.to_string())),
-            },
+            Format::Porcupine => write_porcupine(&history).map_err(|it| failed(it.to_string()))?,
         };
         let written = match &self.output {
             Some(file) => std::fs::write(file, text),
             None => std::io::stdout().write_all(text.as_bytes()),
         };
-        match written {
-            Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(error) => Ok(self.fail(&format!("cannot write the output: {error}"))),
-        }
-    }
-
-    fn fail(&self, reason: &str) -> ExitCode {
-        eprintln!("cannot export the history of {}: {reason}", self.of);
-        ExitCode::from(2)
+        written.map_err(|error| failed(format!("cannot write the output: {error}")))?;
+        Ok(ExitCode::SUCCESS)
     }
 }
 

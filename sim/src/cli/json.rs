@@ -7,9 +7,9 @@ use quorate_sim::plan::KINDS;
 use quorate_sim::points;
 use serde_json::json;
 
-use crate::cli::batch::FinishedRun;
-use crate::cli::case_source::CaseSource;
-use crate::cli::report::Summary;
+use super::batch::FinishedRun;
+use super::case_source::CaseSource;
+use super::report::Summary;
 
 /// Returns the JSON line for one seed. `headline` is given only for failing seeds that got a
 /// report.

@@ -2,10 +2,8 @@
 
 use std::process::ExitCode;
 
-use quorate_sim::scenario::ScenarioError;
-
 use super::arguments::find_all;
-use super::emit;
+use super::{CommandResult, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
@@ -15,7 +13,7 @@ pub(super) struct List {
 }
 
 impl List {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
+    pub(super) fn run(&self) -> CommandResult {
         for scenario in find_all(&self.scenarios)? {
             let description = scenario.about.split_inclusive(". ").next();
             let description = description.unwrap_or_default().trim();

@@ -5,42 +5,45 @@
 
 #[cfg(feature = "museum")]
 mod accuracy;
-pub(crate) mod arguments;
+mod arguments;
 mod artifacts;
-pub(crate) mod batch;
-pub(crate) mod case_source;
+mod batch;
+mod case_source;
 mod causes;
-pub(crate) mod counters;
+mod counters;
 mod crash_points;
 mod debug;
-pub(crate) mod determinism;
+mod determinism;
 mod explain;
 mod failures;
 mod history;
 mod interrupt;
-pub(crate) mod json;
+mod json;
 mod judge;
 mod list;
 #[cfg(feature = "museum")]
 mod museum;
 #[cfg(feature = "museum")]
 mod mutants;
-pub(crate) mod output;
+mod output;
 mod page;
 mod real;
-pub(crate) mod report;
+mod report;
 mod repro;
 mod run;
 mod shrink;
-pub(crate) mod tables;
+mod tables;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use quorate_sim::run::catch_panics;
 
-use crate::cli::output::emit;
 use arguments::RunArguments;
+use output::emit;
+
+/// The exit code of a subcommand, or the reason why it could not run.
+type CommandResult = Result<ExitCode, Box<dyn std::error::Error>>;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -59,7 +62,7 @@ struct Arguments {
     /// Inject a known bug, such as B07, to see how the simulator catches it.
     #[cfg(feature = "museum")]
     #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
-    planted: Option<quorate_core::museum::Bug>,
+    injected_bug: Option<quorate_core::museum::Bug>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
@@ -106,11 +109,16 @@ enum Command {
     Mutants(mutants::Mutants),
 }
 
+/// Returns exit code 0 if all checks passed, and 1 otherwise.
+fn exit_code(passed: bool) -> ExitCode {
+    ExitCode::from(u8::from(!passed))
+}
+
 /// Parses the command line, runs the subcommand and returns the exit code.
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     #[cfg(feature = "museum")]
-    if let Some(bug) = arguments.planted {
+    if let Some(bug) = arguments.injected_bug {
         quorate_core::museum::inject_globally(bug);
     }
     #[cfg(feature = "museum")]
@@ -121,7 +129,7 @@ pub(crate) fn main() -> ExitCode {
     let result = match arguments.command {
         None => arguments.run.run(),
         Some(Command::Run(run)) => run.run(),
-        Some(Command::Judge(judge)) => Ok(judge.run()),
+        Some(Command::Judge(judge)) => judge.run(),
         Some(Command::History(history)) => history.run(),
         Some(Command::Repro(repro)) => repro.run(),
         Some(Command::Page(page)) => page.run(),

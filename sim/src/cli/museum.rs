@@ -2,14 +2,13 @@
 //! finds each.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use quorate_core::museum::{Bug, CATALOG};
-use quorate_sim::museum::{BugTarget, SEARCH_SEED_STRIDE, Search, SearchResult, parse};
-use quorate_sim::scenario::ScenarioError;
+use quorate_sim::museum::{BugTarget, Detection, Search, SearchResult, parse};
 use serde_json::json;
 
-use super::{accuracy, emit};
+use super::arguments::cores;
+use super::{CommandResult, accuracy, emit, exit_code};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Museum {
@@ -47,24 +46,14 @@ struct Row<'a> {
 }
 
 impl Museum {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let selected = CATALOG
-            .iter()
-            .filter(|bug_info| self.bugs.is_empty() || self.bugs.contains(&bug_info.bug));
-        let targets = selected
-            .map(BugTarget::new)
-            .collect::<Result<Vec<_>, _>>()?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let jobs = self.jobs.map_or(cores, |jobs| jobs as usize);
+    pub(super) fn run(&self) -> CommandResult {
+        let is_selected = |bug| self.bugs.is_empty() || self.bugs.contains(&bug);
+        let selected = CATALOG.iter().filter(|it| is_selected(it.bug));
+        let targets: Vec<_> = selected.map(BugTarget::new).collect::<Result<_, _>>()?;
+        let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         if self.causes {
             let out = self.out.as_deref();
-            return Ok(accuracy::check_causes(
-                &targets,
-                SEARCH_SEED_STRIDE,
-                self.seeds,
-                jobs,
-                out,
-            ));
+            return Ok(accuracy::check_causes(&targets, self.seeds, jobs, out));
         }
         if let Some(failures) = self.groups {
             return Ok(accuracy::check_groups(&targets, failures, self.seeds, jobs));
@@ -88,15 +77,12 @@ impl Museum {
                 format!("caught by {} at seed {}", it.property, it.seed)
             });
             let total = targets.len() as u64 * self.trails;
-            eprintln!(
-                "{finished}/{total} {id}: {outcome}, {:.1} s",
-                result.took.as_secs_f64()
-            );
+            let seconds = result.took.as_secs_f64();
+            eprintln!("{finished}/{total} {id}: {outcome}, {seconds:.1} s");
             rows[result.hunt].searches.push(result);
         });
         self.print(&rows);
-        let passed = rows.iter().all(Row::is_found);
-        Ok(ExitCode::from(u8::from(!passed)))
+        Ok(exit_code(rows.iter().all(Row::is_found)))
     }
 
     fn print(&self, rows: &[Row<'_>]) {
@@ -131,11 +117,7 @@ impl Row<'_> {
 
     /// Returns the properties that caught the bug, the most frequent first.
     fn properties(&self) -> Vec<&str> {
-        let caught = self
-            .searches
-            .iter()
-            .filter_map(|result| result.catch.as_ref());
-        let all: Vec<_> = caught.map(|it| &*it.property).collect();
+        let all: Vec<_> = self.detections().map(|it| &*it.property).collect();
         let count = |property: &str| all.iter().filter(|it| **it == property).count();
         let mut properties = all.clone();
         properties.sort_unstable_by_key(|property| (usize::MAX - count(property), *property));
@@ -144,11 +126,7 @@ impl Row<'_> {
     }
 
     fn median_events(&self) -> u64 {
-        let caught = self
-            .searches
-            .iter()
-            .filter_map(|result| result.catch.as_ref());
-        let mut events: Vec<_> = caught.map(|it| it.events).collect();
+        let mut events: Vec<_> = self.detections().map(|it| it.events).collect();
         events.sort_unstable();
         events.get(events.len() / 2).copied().unwrap_or(0)
     }
@@ -158,9 +136,9 @@ impl Row<'_> {
         elapsed.sum::<f64>() / self.searches.len() as f64
     }
 
-    fn found(&self) -> usize {
-        let caught = self.searches.iter().filter(|result| result.catch.is_some());
-        caught.count()
+    /// Returns the failing run of each search that found one.
+    fn detections(&self) -> impl Iterator<Item = &Detection> {
+        self.searches.iter().filter_map(|it| it.catch.as_ref())
     }
 
     fn to_line(&self) -> String {
@@ -169,15 +147,9 @@ impl Row<'_> {
                 .map_or("-".to_owned(), |it| it.to_string())
         };
         let (bug_info, properties) = (self.target.exhibit, self.properties().join(", "));
-        let found = format!("{}/{}", self.found(), self.searches.len());
-        let caught = self
-            .searches
-            .iter()
-            .filter_map(|result| result.catch.as_ref());
-        let unrelated: Vec<_> = caught
-            .filter(|it| !it.holds_without)
-            .map(|it| it.seed.to_string())
-            .collect();
+        let found = format!("{}/{}", self.detections().count(), self.searches.len());
+        let unrelated = self.detections().filter(|it| !it.holds_without);
+        let unrelated: Vec<_> = unrelated.map(|it| it.seed.to_string()).collect();
         let note = match unrelated.is_empty() {
             true => String::new(),
             false => format!(
@@ -198,10 +170,6 @@ impl Row<'_> {
 
     fn to_json(&self) -> String {
         let bug_info = self.target.exhibit;
-        let caught = self
-            .searches
-            .iter()
-            .filter_map(|result| result.catch.as_ref());
         let line = json!({
             "bug": bug_info.id,
             "name": format!("{:?}", bug_info.bug),
@@ -209,14 +177,14 @@ impl Row<'_> {
             "mechanism": bug_info.mechanism,
             "scenario": self.target.scenario.as_ref().map(|scenario| &scenario.name),
             "verdict": if self.is_found() { "found" } else { "missed" },
-            "found": self.found(),
+            "found": self.detections().count(),
             "trails": self.searches.len(),
             "properties": self.properties(),
             "seeds_median": self.seeds_percentile(50),
             "seeds_95": self.seeds_percentile(95),
             "events": self.median_events(),
             "seconds": self.mean_seconds(),
-            "failing_seeds": caught.map(|it| it.seed).collect::<Vec<_>>(),
+            "failing_seeds": self.detections().map(|it| it.seed).collect::<Vec<_>>(),
         });
         line.to_string()
     }

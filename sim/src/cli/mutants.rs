@@ -15,7 +15,7 @@ use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
 use super::arguments::find_one;
-use super::emit;
+use super::{CommandResult, emit};
 
 /// The event limit for repeating a failing run, as a multiple of that run's event count.
 const EVENTS_FACTOR: u64 = 4;
@@ -29,7 +29,7 @@ const DETERMINISM_CHECK_INTERVAL: u64 = 12;
 pub(super) struct Mutants {}
 
 impl Mutants {
-    pub(super) fn run(&self, has_mutant: bool) -> Result<ExitCode, ScenarioError> {
+    pub(super) fn run(&self, has_mutant: bool) -> CommandResult {
         let mut finished = 0;
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
             let (seed, scenario) = match line.split_once(' ') {

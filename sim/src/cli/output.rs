@@ -1,10 +1,42 @@
 //! Helpers for formatting and printing text output.
 
 use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+/// The time between progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Limits the rate of progress lines. Holds the time of the last line.
+pub(crate) struct ProgressTimer(Instant);
+
+impl ProgressTimer {
+    pub(crate) fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Returns whether the next line is due. If it is, restarts the timer.
+    pub(crate) fn is_due(&mut self) -> bool {
+        let is_due = self.0.elapsed() >= PROGRESS_INTERVAL;
+        if is_due {
+            *self = Self::start();
+        }
+        is_due
+    }
+}
 
 /// Prints a line to stdout and ignores write errors, such as a closed pipe.
 pub(crate) fn emit(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Prints a line of a failure report, aligned with the lines of the headline.
+pub(crate) fn emit_field(label: &str, text: impl std::fmt::Display) {
+    emit(format_args!("{label:<14} {text}"));
+}
+
+/// Returns the word that starts the last line of a report.
+pub(crate) fn verdict(passed: bool) -> &'static str {
+    if passed { "PASSED" } else { "FAILED" }
 }
 
 /// Formats a number with thousands separators.

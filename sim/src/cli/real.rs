@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use super::RunArguments;
 use super::arguments::parse_duration;
+use super::{CommandResult, RunArguments};
 
 /// The names of the binary that runs the scenarios and of the default server binary.
 const RUNNER: &str = "quorate-sim-real";
@@ -33,18 +33,11 @@ impl Real {
     }
 
     /// Runs `quorate-sim-real` with the relevant arguments and returns its exit code.
-    pub(super) fn run(&self, runs: &RunArguments, out: &Path) -> ExitCode {
-        let runner = match sibling_binary(RUNNER) {
-            Ok(runner) => runner,
-            Err(error) => return usage_error(&error),
-        };
+    pub(super) fn run(&self, runs: &RunArguments, out: &Path) -> CommandResult {
+        let runner = sibling_binary(RUNNER)?;
         let binaries = match self.binary.is_empty() {
-            true => sibling_binary(SERVER).map(|server| vec![server]),
-            false => Ok(self.binary.clone()),
-        };
-        let binaries = match binaries {
-            Ok(binaries) => binaries,
-            Err(error) => return usage_error(&error),
+            true => vec![sibling_binary(SERVER)?],
+            false => self.binary.clone(),
         };
         let mut command = Command::new(&runner);
         command.arg("run").args(["--jobs", &runs.jobs.to_string()]);
@@ -62,10 +55,9 @@ impl Real {
             command.arg("--json");
         }
         command.arg("--").args(&runs.scenarios);
-        match command.status() {
-            Ok(status) => ExitCode::from(status.code().map_or(2, |code| code as u8)),
-            Err(error) => usage_error(&format!("cannot run {}: {error}", runner.display())),
-        }
+        let failed = |error| format!("cannot run {}: {error}", runner.display());
+        let status = command.status().map_err(failed)?;
+        Ok(ExitCode::from(status.code().map_or(2, |code| code as u8)))
     }
 }
 
@@ -85,9 +77,4 @@ fn sibling_binary(name: &str) -> Result<PathBuf, String> {
         "cannot find {name} in {}; build it with: cargo build{release} --bin {SERVER} --bin {RUNNER}",
         directory.display()
     ))
-}
-
-fn usage_error(error: &str) -> ExitCode {
-    eprintln!("{error}");
-    ExitCode::from(2)
 }

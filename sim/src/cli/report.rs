@@ -11,10 +11,10 @@ use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
 use quorate_sim::run::SeedReport;
 use quorate_sim::scenario::ObservedCoverage;
 
-use crate::cli::arguments::SCENARIO_SEEDS;
-use crate::cli::batch::{Batch, FinishedRun};
-use crate::cli::case_source::CaseSource;
-use crate::cli::output::{count, emit, list, number};
+use super::arguments::SCENARIO_SEEDS;
+use super::batch::{Batch, FinishedRun};
+use super::case_source::CaseSource;
+use super::output::{count, emit, list, number};
 
 /// With at least this many random seeds, a batch fails if any property was never checked or any
 /// kind of fault was never injected.
@@ -126,10 +126,7 @@ impl Summary {
 impl<'a> Report<'a> {
     /// Creates an empty report for `batch`.
     pub(crate) fn new(batch: &'a Batch<'a>) -> Self {
-        let summary = |_| Summary {
-            facts: Facts::new(),
-            ..Summary::default()
-        };
+        let summary = |_| Summary::default();
         Self {
             batch,
             summaries: batch.sources.iter().map(summary).collect(),
@@ -165,18 +162,16 @@ impl<'a> Report<'a> {
         self.summaries.iter().all(Summary::passed)
     }
 
-    /// Calls `visit` with each case source and its summary.
-    pub(crate) fn each_summary(&self, mut visit: impl FnMut(&CaseSource, &Summary)) {
-        for (source, summary) in self.batch.sources.iter().zip(&self.summaries) {
-            visit(source, summary);
-        }
+    /// Returns each case source with its summary.
+    pub(crate) fn summaries(&self) -> impl Iterator<Item = (&CaseSource, &Summary)> {
+        self.batch.sources.iter().zip(&self.summaries)
     }
 
     fn total(&self) -> Summary {
         let mut total = Summary::default();
-        self.summaries
-            .iter()
-            .for_each(|summary| total.merge(summary));
+        for summary in &self.summaries {
+            total.merge(summary);
+        }
         total
     }
 
@@ -216,10 +211,8 @@ impl<'a> Report<'a> {
         let simulated = total.simulated_ns as f64 / 1e9;
         let time = number(simulated.round() as u64);
         let all_events = count(total.events, "event");
-        row(
-            "Simulated:",
-            format!("{time} s of cluster time, {all_events}"),
-        );
+        let text = format!("{time} s of cluster time, {all_events}");
+        row("Simulated:", text);
         let operations = events("operation", "client operation");
         let writes = events("write acknowledged", "acknowledged write");
         row("Workload:", format!("{operations}, {writes}"));
@@ -232,10 +225,8 @@ impl<'a> Report<'a> {
         row("Cluster events:", recovery.join(", "));
         let checked = total.facts.iter().filter(|(_, count)| *count > 0).count();
         let (checks, all) = (number(total.checks_total()), PROPERTIES.len());
-        row(
-            "Checks:",
-            format!("{checks} ({checked} of {all} properties were exercised)"),
-        );
+        let text = format!("{checks} ({checked} of {all} properties were exercised)");
+        row("Checks:", text);
         let seconds = elapsed.as_secs_f64();
         let speed = match total.cpu_time.as_secs_f64() {
             cpu_time if cpu_time > 0.0 => {
@@ -244,10 +235,8 @@ impl<'a> Report<'a> {
             _ => String::new(),
         };
         let rate = total.seeds as f64 / seconds;
-        row(
-            "Wall time:",
-            format!("{seconds:.1} s ({rate:.1} seeds/s{speed})"),
-        );
+        let text = format!("{seconds:.1} s ({rate:.1} seeds/s{speed})");
+        row("Wall time:", text);
         #[cfg(feature = "museum")]
         if let Some(bug) = quorate_core::museum::active_bug() {
             let id = bug.id;
@@ -258,17 +247,13 @@ impl<'a> Report<'a> {
         }
         if !skipped.is_empty() {
             let names: Vec<_> = skipped.iter().map(|(name, _)| name.clone()).collect();
-            row(
-                "Skipped:",
-                format!("{} (cannot be simulated)", list(&names, 3)),
-            );
+            let names = list(&names, 3);
+            row("Skipped:", format!("{names} (cannot be simulated)"));
         }
         if let Some(remaining) = self.not_started() {
             let text = "the time limit was reached; coverage of unfinished ranges was not checked";
-            row(
-                "Not started:",
-                format!("{}: {text}", count(remaining, "seed")),
-            );
+            let seeds = count(remaining, "seed");
+            row("Not started:", format!("{seeds}: {text}"));
         }
         let lenient = self.summaries.iter().filter(|it| it.has_few_seeds);
         let gaps: usize = lenient.map(|it| it.unmet.len()).sum();
@@ -371,12 +356,8 @@ mod tests {
                 cpu_time: None,
             });
         }
-        let mut unmet = 0;
-        report.each_summary(|_, summary| unmet += summary.unmet.len());
-        assert_eq!(
-            unmet, 1,
-            "the coverage gap is reported for any number of seeds"
-        );
+        // The gap is reported for any number of seeds.
+        assert_eq!(report.summaries[0].unmet.len(), 1);
         report.passed()
     }
 

@@ -4,34 +4,26 @@ use std::process::ExitCode;
 
 use quorate_sim::cause::{Headline, text};
 use quorate_sim::record::record;
-use quorate_sim::scenario::ScenarioError;
 
-use super::arguments::find_one;
-use super::emit;
-use crate::cli::case_source::CaseSource;
-use crate::explain::explain;
+use super::arguments::SeedArguments;
+use super::case_source::CaseSource;
+use super::explain::explain;
+use super::output::emit_field;
+use super::{CommandResult, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Repro {
-    /// The seed to run.
-    seed: u64,
-    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
-    scenario: Option<String>,
-    /// Use the same configuration as `run --standard`.
-    #[arg(long, conflicts_with = "scenario")]
-    standard: bool,
+    #[command(flatten)]
+    run: SeedArguments,
     /// Do not print the event trace.
     #[arg(long)]
     quiet: bool,
 }
 
 impl Repro {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let source = match self.standard {
-            true => CaseSource::Standard,
-            false => find_one(self.scenario.as_deref())?,
-        };
-        Ok(reproduce(self.seed, &source, self.quiet))
+    pub(super) fn run(&self) -> CommandResult {
+        let (source, seed) = self.run.resolve()?;
+        Ok(reproduce(seed, &source, self.quiet))
     }
 }
 
@@ -41,12 +33,12 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
         emit(quorate_sim::trace::LEGEND);
     }
     let report = source.run(seed, !quiet);
+    let events = report.events;
     let Some(failure) = &report.failure else {
         if quiet {
             emit(explain(source, seed));
         }
-        let hash = report.hash.map(|hash| hash.to_string());
-        let (events, hash) = (report.events, hash.unwrap_or_default());
+        let hash = report.hash.map(|hash| hash.to_string()).unwrap_or_default();
         emit(format_args!(
             "PASSED: seed {seed}, {events} events, trace hash {hash}"
         ));
@@ -57,19 +49,16 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
     let headline = Headline::new(failure, &record, source.repro(seed));
     let gap = if quiet { "" } else { "\n" };
     emit(format_args!("{gap}{headline}\n"));
-    emit(format_args!("Property:      {}", text::rule(failure)));
+    emit_field("Property:", text::rule(failure));
     let evidence = record.simplify(&failure.message);
     if evidence != headline.evidence {
-        emit(format_args!("Full evidence: {evidence}"));
+        emit_field("Full evidence:", evidence);
     }
     emit("");
     if quiet {
         emit(explain(source, seed));
     }
-    emit(format_args!(
-        "FAILED: seed {seed}, after {} events",
-        report.events
-    ));
+    emit(format_args!("FAILED: seed {seed}, after {events} events"));
     emit(format_args!("To reproduce:\n{}", headline.command));
     ExitCode::from(1)
 }

@@ -8,19 +8,15 @@ use std::time::{Duration, Instant};
 
 use quorate_sim::budget;
 use quorate_sim::cause::Headline;
-use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::parse_duration;
+use super::batch::{Batch, FinishedRun};
+use super::case_source::CaseSource;
 use super::failures::{self, Failed};
+use super::output::ProgressTimer;
 use super::real::Real;
-use super::{RunArguments, artifacts, causes, emit};
-use super::{json, tables};
-use crate::cli::batch::{Batch, FinishedRun};
-use crate::cli::case_source::CaseSource;
-use crate::cli::report::Report;
-
-/// The time between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+use super::report::Report;
+use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, json, tables};
 
 /// The number of failures that get an immediate report. Later failures are only listed, unless they
 /// violate a new property.
@@ -51,13 +47,10 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let out = self
-            .out
-            .clone()
-            .unwrap_or_else(artifacts::default_directory);
+    pub(super) fn run(&self) -> CommandResult {
+        let out = artifacts::root(&self.out);
         if self.real.is_enabled() {
-            return Ok(self.real.run(&self.runs, &out));
+            return self.real.run(&self.runs, &out);
         }
         let arguments = &self.runs;
         let mut sources = arguments.sources()?;
@@ -83,7 +76,9 @@ impl Run {
         let (report, failed) = self.simulate(&batch, &out);
         let elapsed = start.elapsed();
         if arguments.json {
-            report.each_summary(|source, summary| emit(json::summary_line(source, summary)));
+            for (source, summary) in report.summaries() {
+                emit(json::summary_line(source, summary));
+            }
             for (name, reason) in &skipped {
                 emit(json::skipped_line(name, reason));
             }
@@ -109,7 +104,7 @@ impl Run {
             }
             print_last_line(findings.first().map(|it| it.headline.command.clone()));
         }
-        Ok(ExitCode::from(u8::from(!report.passed())))
+        Ok(exit_code(report.passed()))
     }
 
     /// Returns the number of events that shrinking may simulate, or `None` with `--no-shrink`.
@@ -117,10 +112,10 @@ impl Run {
         (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
     }
 
-    /// Runs the batch. Returns its totals and its failures, ordered by subject and seed.
+    /// Runs the batch. Returns its totals and its failures, ordered by case source and seed.
     fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed<'a>>) {
         let start = Instant::now();
-        let mut last_progress = start;
+        let mut progress = ProgressTimer::start();
         let mut report = Report::new(batch);
         let mut failed = BTreeMap::new();
         let mut violated = BTreeSet::new();
@@ -130,7 +125,7 @@ impl Run {
             if let Some(failure) = finished.report.failure.clone() {
                 let is_new = violated.insert(failure.checker.clone());
                 let it = Failed {
-                    subject: source,
+                    source,
                     seed,
                     failure,
                 };
@@ -143,8 +138,7 @@ impl Run {
                 emit(json::seed_line(source, &finished, headline.as_ref()));
             }
             report.add(finished);
-            if last_progress.elapsed() >= PROGRESS_INTERVAL {
-                last_progress = Instant::now();
+            if progress.is_due() {
                 report.show_progress(start.elapsed());
             }
         });
@@ -157,7 +151,7 @@ impl Run {
 /// start with the final report.
 fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
     let (headline, directory) = artifacts::write_initial_report(out, failed);
-    let seed = failed.subject.describe(failed.seed);
+    let seed = failed.source.describe(failed.seed);
     match directory {
         Ok(directory) if is_announced => eprintln!(
             "{seed} failed: {}; see {}",

@@ -7,21 +7,15 @@ use std::time::{Duration, Instant};
 
 use quorate_sim::budget;
 use quorate_sim::cause::{Cause, text};
-use quorate_sim::scenario::ScenarioError;
 
-use super::arguments::{cores, find_one, parse_duration};
-use super::{artifacts, emit, interrupt};
-use crate::cli::case_source::CaseSource;
+use super::arguments::{SeedArguments, cores, parse_duration};
+use super::output::emit_field;
+use super::{CommandResult, artifacts, emit, interrupt};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Shrink {
-    /// The seed to run.
-    seed: u64,
-    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
-    scenario: Option<String>,
-    /// Use the same configuration as `run --standard`.
-    #[arg(long, conflicts_with = "scenario")]
-    standard: bool,
+    #[command(flatten)]
+    run: SeedArguments,
     /// Write only the minimized scenario to this file, and skip the cause analysis.
     #[arg(short, long, value_name = "FILE", conflicts_with = "out")]
     output: Option<PathBuf>,
@@ -41,24 +35,19 @@ pub(super) struct Shrink {
 }
 
 impl Shrink {
-    pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let source = match self.standard {
-            true => CaseSource::Standard,
-            false => find_one(self.scenario.as_deref())?,
-        };
-        let Some(failing) = artifacts::reproduce(&source, self.seed) else {
-            eprintln!(
-                "nothing to minimize: {} passes, or its failure does not recur when the run is written as a scenario",
-                source.describe(self.seed)
-            );
-            return Ok(ExitCode::from(2));
-        };
+    pub(super) fn run(&self) -> CommandResult {
+        let (source, seed) = self.run.resolve()?;
+        let name = source.describe(seed);
+        let failing = artifacts::reproduce(&source, seed).ok_or(format!(
+            "nothing to minimize: {name} passes, or its failure does not recur when the run is \
+             written as a scenario"
+        ))?;
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         let (start, before) = (Instant::now(), failing.events);
         let faults_before = failing.case.options.plan.len();
         let small = artifacts::shrink(failing, jobs, budget::events_in(self.time_limit));
         eprintln!("minimized in {:.1} s", start.elapsed().as_secs_f64());
-        let directory = self.directory(&source);
+        let directory = artifacts::directory(&artifacts::root(&self.out), &source, seed);
         let unanalyzed = |file: PathBuf| {
             let headline = artifacts::headline_of(&small, &file);
             (file, headline, None)
@@ -73,27 +62,19 @@ impl Shrink {
             let start = Instant::now();
             let cause = Cause::find(&small, jobs);
             eprintln!("analyzed in {:.1} s", start.elapsed().as_secs_f64());
-            let original = source.repro(self.seed);
+            let original = source.repro(seed);
             let saved =
                 artifacts::write_analysis(&directory, &small, &cause, faults_before, &original);
             saved.map(|(file, headline)| (file, headline, Some(cause)))
         };
-        let (file, headline, cause) = match written {
-            Ok(written) => written,
-            Err(error) => {
-                let path = self.output.as_ref().unwrap_or(&directory);
-                eprintln!("cannot write {}: {error}", path.display());
-                return Ok(ExitCode::from(2));
-            }
-        };
-        let minimized = artifacts::describe_minimized(&source.describe(self.seed), before, &small);
+        let path = self.output.as_ref().unwrap_or(&directory).display();
+        let (file, headline, cause) =
+            written.map_err(|error| format!("cannot write {path}: {error}"))?;
+        let minimized = artifacts::describe_minimized(&name, before, &small);
         emit(format_args!("{headline}\n"));
-        emit(format_args!(
-            "Property:      {}",
-            text::rule(&small.failure)
-        ));
-        emit(format_args!("Minimized:     {minimized}"));
-        emit(format_args!("Scenario:      {}", file.display()));
+        emit_field("Property:", text::rule(&small.failure));
+        emit_field("Minimized:", minimized);
+        emit_field("Scenario:", file.display());
         if let Some(cause) = cause {
             artifacts::print_paths(&directory);
             let analysis = text::explain(&cause, &small, faults_before);
@@ -101,13 +82,5 @@ impl Shrink {
         }
         emit(format_args!("\nTo reproduce:\n{}", headline.command));
         Ok(ExitCode::SUCCESS)
-    }
-
-    fn directory(&self, source: &CaseSource) -> PathBuf {
-        let out = self
-            .out
-            .clone()
-            .unwrap_or_else(artifacts::default_directory);
-        artifacts::directory(&out, source, self.seed)
     }
 }

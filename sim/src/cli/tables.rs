@@ -4,25 +4,27 @@ use quorate_sim::check::Property;
 use quorate_sim::points;
 use quorate_sim::scenario::Scenario;
 
-use crate::cli::counters::label;
-use crate::cli::output::emit;
-use crate::cli::report::{Report, Summary};
+use super::counters::label;
+use super::output::emit;
+use super::report::{Report, Summary};
 
 /// The width at which lists wrap.
 const WIDTH: usize = 118;
 
 /// Prints the counts for each case source, followed by a table with one row per scenario.
 pub(crate) fn print(report: &Report<'_>) {
-    let mut has_scenarios = false;
-    report.each_summary(|source, summary| match source.scenario() {
-        Some(scenario) => {
-            has_scenarios = true;
-            print_scenario(scenario, summary);
+    let mut scenarios = Vec::new();
+    for (source, summary) in report.summaries() {
+        match source.scenario() {
+            Some(scenario) => {
+                print_scenario(scenario, summary);
+                scenarios.push((scenario, summary));
+            }
+            None => print_random(summary),
         }
-        None => print_random(summary),
-    });
-    if has_scenarios {
-        print_scenario_table(report);
+    }
+    if !scenarios.is_empty() {
+        print_scenario_table(&scenarios);
     }
 }
 
@@ -53,31 +55,21 @@ fn print_scenario(scenario: &Scenario, summary: &Summary) {
     emit(format_args!("\nScenario {}:", scenario.name));
     let is_expected = |kind: &str| scenario.expectations.faults.contains(&kind);
     let faults = summary.faults();
-    print_list(
-        "faults",
-        faults.filter(|(kind, count)| *count > 0 || is_expected(kind)),
-    );
-    print_list(
-        "checks",
-        summary.facts.iter().filter(|(_, count)| *count > 0),
-    );
-    let reached = points::reached(&summary.counts);
+    let faults = faults.filter(|(kind, count)| *count > 0 || is_expected(kind));
+    print_list("faults", faults);
+    let checks = summary.facts.iter().filter(|(_, count)| *count > 0);
+    print_list("checks", checks);
     let expected = &scenario.expectations.sometimes;
-    print_list(
-        "coverage",
-        reached.filter(|(name, _)| expected.contains(name)),
-    );
+    let reached = points::reached(&summary.counts).filter(|(name, _)| expected.contains(name));
+    print_list("coverage", reached);
 }
 
-fn print_scenario_table(report: &Report<'_>) {
+fn print_scenario_table(scenarios: &[(&Scenario, &Summary)]) {
     emit(format_args!(
         "\n{:<36} {:>6} {:>10} {:>11} {:>8} {:>10} {:>10}  result",
         "scenario", "seeds", "events", "sim seconds", "faults", "checks", "coverage"
     ));
-    report.each_summary(|source, summary| {
-        let Some(scenario) = source.scenario() else {
-            return;
-        };
+    for (scenario, summary) in scenarios {
         let expected = &scenario.expectations.sometimes;
         let reached = points::reached(&summary.counts);
         let reached = reached.filter(|(name, count)| *count > 0 && expected.contains(name));
@@ -98,7 +90,7 @@ fn print_scenario_table(report: &Report<'_>) {
             summary.checks_total(),
             format!("{} of {}", reached.count(), expected.len()),
         ));
-    });
+    }
 }
 
 /// Prints `title` and a comma-separated list of names with counts, wrapped at `WIDTH`. Prints

@@ -76,12 +76,9 @@ impl BugTarget {
 /// times that the bug must trigger for the run to fail; the last of those triggers is the cause.
 fn trigger_event(failing: &Failing) -> Option<u64> {
     let fails = |triggers_max: usize| {
-        let (trial, triggers) =
-            with_trigger_limit(triggers_max, || run_case(&failing.case, u64::MAX));
-        let failure = trial
-            .failure
-            .filter(|it| it.is_equivalent(&failing.failure));
-        (failure.is_some(), triggers)
+        let run = || run_case(&failing.case, u64::MAX);
+        let (trial, triggers) = with_trigger_limit(triggers_max, run);
+        (trial.fails_like(&failing.failure), triggers)
     };
     let (_, all) = fails(usize::MAX);
     // Invariant: the run passes with a limit of `passing` triggers, and fails with `failing_limit`.

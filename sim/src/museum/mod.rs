@@ -14,11 +14,10 @@ mod written;
 use quorate_core::museum::{self, Bug};
 
 pub use crate::compat::museum::*;
+pub use crate::parallel::parallel_for_each;
 pub use diagnosis::Diagnosis;
 pub use grouping::Grouping;
-pub use search::{
-    BugTarget, Detection, SEARCH_SEED_STRIDE, Search, SearchResult, parallel_for_each,
-};
+pub use search::{BugTarget, Detection, SEARCH_SEED_STRIDE, Search, SearchResult};
 
 /// Parses a bug ID such as `B07`, or a bug name.
 pub fn parse(name: &str) -> Result<Bug, String> {

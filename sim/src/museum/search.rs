@@ -1,12 +1,11 @@
 //! Searches for seeds that expose injected bugs, in parallel.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use quorate_core::museum::{Bug, BugInfo, inject};
+use quorate_core::museum::{Bug, BugInfo};
 
 use crate::options::{Case, Options};
+use crate::parallel::parallel_for_each;
 use crate::run::{SeedReport, run_at_most};
 use crate::scenario::{self, Scenario, ScenarioError};
 
@@ -120,11 +119,8 @@ impl BugTarget {
     /// Runs up to `seeds_max` seeds with the bug injected, starting at `from`, and returns the
     /// first failure.
     pub fn find_failure(&self, from: u64, seeds_max: u64) -> Option<Detection> {
-        inject(Some(self.exhibit.bug));
-        let reports = (from..from + seeds_max).map(|seed| self.run(seed));
-        let failed = reports.into_iter().find(|report| report.failure.is_some());
-        inject(None);
-        let failed = failed?;
+        let mut reports = (from..from + seeds_max).map(|seed| self.run(seed));
+        let failed = self.with_bug(|| reports.find(|report| report.failure.is_some()))?;
         Some(Detection {
             seed: failed.seed,
             seeds: failed.seed - from + 1,
@@ -142,47 +138,15 @@ impl Search {
             let (attempt, target) = (number / targets.len(), number % targets.len());
             let start = Instant::now();
             let from = (attempt as u64 + 1) * SEARCH_SEED_STRIDE;
-            let detection = targets[target].find_failure(from, self.seeds_max);
-            let elapsed = start.elapsed();
             SearchResult {
                 hunt: target,
-                catch: detection,
-                took: elapsed,
+                catch: targets[target].find_failure(from, self.seeds_max),
+                took: start.elapsed(),
             }
         };
         let all = targets.len() * self.trails as usize;
         parallel_for_each(self.jobs, all, run_search, |_, attempt| on_result(attempt));
     }
-}
-
-/// Calls `work` for each number in `0..end` on `jobs` threads. Passes each number and its result to
-/// `on_result`, in order of completion.
-pub fn parallel_for_each<T: Send>(
-    jobs: usize,
-    end: usize,
-    work: impl Fn(usize) -> T + Sync,
-    mut on_result: impl FnMut(usize, T),
-) {
-    let next = AtomicUsize::new(0);
-    std::thread::scope(|scope| {
-        let (sender, receiver) = channel();
-        for _ in 0..jobs {
-            let (sender, next, work) = (sender.clone(), &next, &work);
-            scope.spawn(move || {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= end {
-                        break;
-                    }
-                    let _ = sender.send((number, work(number)));
-                }
-            });
-        }
-        drop(sender);
-        receiver
-            .iter()
-            .for_each(|(number, it)| on_result(number, it));
-    });
 }
 
 #[cfg(test)]

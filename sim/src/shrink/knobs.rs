@@ -35,30 +35,15 @@ pub(super) enum Knob {
 impl Knob {
     /// Returns all knobs of `options`.
     pub(super) fn all(options: &Options) -> Vec<Self> {
-        let groups = 0..options.load.groups.len();
-        let group_knobs = groups.flat_map(|group| {
-            [
-                Self::Clients(group),
-                Self::ThinkTime(group),
-                Self::Keys(group),
-                Self::ValueBytes(group),
-                Self::Hold(group),
-            ]
-        });
-        let faults = 0..options.plan.len();
-        let fault_knobs =
-            faults.flat_map(|fault| [Self::From(fault), Self::Until(fault), Self::Size(fault)]);
-        let global_knobs = [
-            Self::Duration,
-            Self::ElectionTicks,
-            Self::Tick,
-            Self::Latency,
-        ];
-        global_knobs
-            .into_iter()
-            .chain(group_knobs)
-            .chain(fault_knobs)
-            .collect()
+        use Knob::*;
+        let mut knobs = vec![Duration, ElectionTicks, Tick, Latency];
+        for group in 0..options.load.groups.len() {
+            knobs.extend([Clients, ThinkTime, Keys, ValueBytes, Hold].map(|knob| knob(group)));
+        }
+        for fault in 0..options.plan.len() {
+            knobs.extend([From(fault), Until(fault), Size(fault)]);
+        }
+        knobs
     }
 
     /// Returns the knob's value, or `None` if it does not apply, as for a fault with a conditional

@@ -31,6 +31,7 @@ use crate::options::Case;
 use crate::run::{Failure, run_at_most};
 use crate::scenario;
 
+pub use crate::parallel::parallel_map;
 pub use passes::{normalize, without_faults};
 
 /// The budget for trying one candidate with other seeds, in events.
@@ -101,48 +102,54 @@ pub fn run_case(case: &Case, events_max: u64) -> Trial {
     }
 }
 
+impl Trial {
+    /// Returns whether the run failed in the same way as `failure`.
+    pub(crate) fn fails_like(&self, failure: &Failure) -> bool {
+        let own = self.failure.as_ref();
+        own.is_some_and(|own| own.is_equivalent(failure))
+    }
+}
+
 impl Failing {
+    /// Combines a case with its result. Returns `None` if the run passed.
+    fn new(case: Case, trial: Trial) -> Option<Self> {
+        Some(Self {
+            case,
+            failure: trial.failure?,
+            events: trial.events,
+            simulated_ns: trial.simulated_ns,
+        })
+    }
+
+    /// Like [`Self::new`], but also returns `None` if the run failed differently than `failure`.
+    fn matching(case: Case, trial: Trial, failure: &Failure) -> Option<Self> {
+        Self::new(case, trial).filter(|it| it.failure.is_equivalent(failure))
+    }
     /// Normalizes `case` so that a scenario file can express it, and reproduces `failure` with it.
     ///
     /// Normalization can shift the run's timing, so other seeds are tried if the original seed
     /// passes. Returns `None` if no seed reproduces the failure.
     pub fn find(mut case: Case, failure: &Failure) -> Option<Self> {
         normalize(&mut case.options);
-        [case.seed]
-            .into_iter()
-            .chain(0..REPRODUCTION_SEEDS)
-            .find_map(|seed| {
-                case.seed = seed;
-                let trial = run_case(&case, u64::MAX);
-                let recurred = trial.failure.filter(|it| it.is_equivalent(failure))?;
-                Some(Self {
-                    case: case.clone(),
-                    failure: recurred,
-                    events: trial.events,
-                    simulated_ns: trial.simulated_ns,
-                })
-            })
-    }
-
-    /// Returns the length of the case as a scenario file, which measures its complexity. Enabling
-    /// all random streams adds a penalty, so that it counts as more complex than an explicit list
-    /// of streams.
-    fn text_bytes(&self) -> usize {
-        text_bytes(&self.case)
+        let mut seeds = [case.seed].into_iter().chain(0..REPRODUCTION_SEEDS);
+        seeds.find_map(|seed| {
+            let case = case.with_seed(seed);
+            let trial = run_case(&case, u64::MAX);
+            Self::matching(case, trial, failure)
+        })
     }
 }
 
+/// Returns the length of the case as a scenario file, which measures its complexity. Enabling all
+/// random streams adds a penalty, so that it counts as more complex than an explicit list of
+/// streams.
 fn text_bytes(case: &Case) -> usize {
     let penalty = match case.chance {
         RandomSources::ALL => 120,
         _ => 0,
     };
     // Zero the seed, so that its number of digits does not affect the length.
-    let seedless = Case {
-        seed: 0,
-        ..case.clone()
-    };
-    scenario::write("", "", &seedless).len() + penalty
+    scenario::write("", "", &case.with_seed(0)).len() + penalty
 }
 
 impl Shrinker<'_> {
@@ -177,12 +184,12 @@ impl Search<'_, '_> {
             false => SEEDS_MAX,
         };
         for _ in 0..ROUNDS_MAX {
-            let (events, bytes) = (best.events, best.text_bytes());
+            let (events, bytes) = (best.events, text_bytes(&best.case));
             best = self.try_other_seeds(best, seeds_max);
             for pass in passes::PASSES {
                 best = self.apply_pass(best, *pass, seeds_max);
             }
-            let is_stuck = best.events == events && best.text_bytes() == bytes;
+            let is_stuck = best.events == events && text_bytes(&best.case) == bytes;
             if self.should_stop() || is_stuck && seeds_max >= SEEDS_MAX {
                 break;
             }
@@ -209,20 +216,9 @@ impl Search<'_, '_> {
         let seeds = (EVENTS_PER_SEARCH / events_max).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failures = |case: &Case| {
             let failures = parallel_map(self.shrinker.jobs, seeds, |seed| {
-                let case = Case {
-                    seed,
-                    ..case.clone()
-                };
+                let case = case.with_seed(seed);
                 let trial = (self.shrinker.run)(&case, events_max);
-                let failure = trial
-                    .failure
-                    .filter(|it| it.is_equivalent(&found.failure))?;
-                Some(Failing {
-                    case,
-                    failure,
-                    events: trial.events,
-                    simulated_ns: trial.simulated_ns,
-                })
+                Failing::matching(case, trial, &found.failure)
             });
             failures.into_iter().flatten().collect::<Vec<_>>()
         };
@@ -277,12 +273,8 @@ impl Search<'_, '_> {
     fn seeds_per_candidate(&self, best: &Failing) -> u64 {
         let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
-            let case = Case {
-                seed,
-                ..best.case.clone()
-            };
-            let failure = (self.shrinker.run)(&case, best.events * 2).failure;
-            failure.is_some_and(|it| it.is_equivalent(&best.failure))
+            let trial = (self.shrinker.run)(&best.case.with_seed(seed), best.events * 2);
+            trial.fails_like(&best.failure)
         });
         let failed = failed.into_iter().filter(|failed| *failed).count() as u64;
         let seeds_max = EVENTS_PER_CASE / self.events_min.max(1);
@@ -314,7 +306,7 @@ impl Search<'_, '_> {
         candidates: &[Case],
         seeds: u64,
     ) -> Option<(usize, Failing)> {
-        let bytes = best.text_bytes();
+        let bytes = text_bytes(&best.case);
         let events_max = |candidate: &Case| match text_bytes(candidate).cmp(&bytes) {
             Less => events_min + events_min / 8 + 20,
             Equal => events_min.saturating_sub(1),
@@ -326,18 +318,9 @@ impl Search<'_, '_> {
         let found = self.find_first(candidates.len() * seeds.len(), |number| {
             let index = number / seeds.len();
             let (candidate, events_max) = (&candidates[index], events_max[index]);
-            let case = Case {
-                seed: seeds[number % seeds.len()],
-                ..candidate.clone()
-            };
+            let case = candidate.with_seed(seeds[number % seeds.len()]);
             let trial = (self.shrinker.run)(&case, events_max + 1);
-            let failure = trial.failure.filter(|it| it.is_equivalent(&best.failure))?;
-            (trial.events <= events_max).then_some(Failing {
-                case,
-                failure,
-                events: trial.events,
-                simulated_ns: trial.simulated_ns,
-            })
+            Failing::matching(case, trial, &best.failure).filter(|it| it.events <= events_max)
         });
         found.map(|(number, failing)| (number / seeds.len(), failing))
     }
@@ -350,11 +333,8 @@ impl Search<'_, '_> {
         find: impl Fn(usize) -> Option<T> + Sync,
     ) -> Option<(usize, T)> {
         let remaining = self.budget_end.saturating_sub(budget::spent());
-        let (next, first, spent) = (
-            AtomicUsize::new(0),
-            AtomicUsize::new(end),
-            AtomicU64::new(0),
-        );
+        let (next, first) = (AtomicUsize::new(0), AtomicUsize::new(end));
+        let spent = AtomicU64::new(0);
         let tried = Mutex::new(BTreeMap::new());
         let work = || loop {
             // A sequential search would also try every lower number, so their cost already counts
@@ -370,9 +350,7 @@ impl Search<'_, '_> {
             if found.is_some() {
                 first.fetch_min(number, Ordering::Relaxed);
             }
-            let mut tried = tried
-                .lock()
-                .expect("no thread panics while holding the lock");
+            let mut tried = tried.lock().expect("no worker panicked");
             tried.insert(number, (found, cost));
         };
         if self.shrinker.jobs <= 1 {
@@ -386,9 +364,7 @@ impl Search<'_, '_> {
         }
         // Charge the budget in order, as a sequential search would, so that the result does not
         // depend on the number of threads.
-        let tried = tried
-            .into_inner()
-            .expect("no thread panics while holding the lock");
+        let tried = tried.into_inner().expect("no worker panicked");
         for (number, (found, cost)) in tried {
             if budget::spent() >= self.budget_end {
                 break;
@@ -400,37 +376,4 @@ impl Search<'_, '_> {
         }
         None
     }
-}
-
-/// Calls `work` for each number in `0..end` on `jobs` threads, and returns the results in order.
-/// The simulated events are charged to the calling thread's budget.
-pub fn parallel_map<T: Send>(jobs: usize, end: u64, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
-    if jobs <= 1 {
-        return (0..end).map(work).collect();
-    }
-    let (next, spent) = (AtomicU64::new(0), AtomicU64::new(0));
-    let results = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
-        for _ in 0..jobs {
-            scope.spawn(|| {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= end {
-                        break;
-                    }
-                    let (it, cost) = budget::measure(|| work(number));
-                    spent.fetch_add(cost, Ordering::Relaxed);
-                    results
-                        .lock()
-                        .expect("no thread panics while holding the lock")
-                        .insert(number, it);
-                }
-            });
-        }
-    });
-    budget::add(spent.into_inner());
-    let results = results
-        .into_inner()
-        .expect("no thread panics while holding the lock");
-    results.into_values().collect()
 }

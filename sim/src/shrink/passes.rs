@@ -6,7 +6,7 @@ use super::{Failing, speedups};
 use crate::decisions::{RandomSources, SOURCES};
 use crate::load::{Group, SessionWork, Target as ClientTarget, Work};
 use crate::options::{Case, Options};
-use crate::plan::{Comparison, Direction, Fault, Kind, Shape, Subject, Target, Trigger};
+use crate::plan::{Direction, Fault, Kind, Shape, Subject, Target, Trigger};
 use crate::scenario::plain;
 
 /// The minimum duration of a scenario's workload and faults, in nanoseconds.
@@ -97,11 +97,7 @@ pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec
         if let Target::NotSameAs(other) = fault.target {
             fault.target = indexes[other].map_or(Target::Any, Target::NotSameAs);
         }
-        let triggers = [&mut fault.from, &mut fault.until];
-        if triggers
-            .into_iter()
-            .all(|trigger| remap_trigger(trigger, &indexes))
-        {
+        if remap_trigger(&mut fault.from, &indexes) && remap_trigger(&mut fault.until, &indexes) {
             kept.push(fault);
         } else {
             indexes[index] = None;
@@ -117,19 +113,9 @@ fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
         return true;
     };
     let terms = predicate.comparisons.iter_mut();
-    let mut terms = terms.flat_map(
-        |Comparison {
-             left: kept, right, ..
-         }| [kept, right],
-    );
+    let mut terms = terms.flat_map(|it| [&mut it.left, &mut it.right]);
     terms.all(|term| match &mut term.shown {
-        Some((Subject::TargetOf(fault), _)) => match indexes[*fault] {
-            Some(new_index) => {
-                *fault = new_index;
-                true
-            }
-            None => false,
-        },
+        Some((Subject::TargetOf(fault), _)) => indexes[*fault].map(|new| *fault = new).is_some(),
         _ => true,
     })
 }
@@ -304,16 +290,9 @@ fn simpler_work(failing: &Failing) -> Vec<Case> {
     let mut simpler = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {
         let is_mixture = matches!(group.work, Work::Mixed { .. } | Work::Txn | Work::Register);
-        let single_kinds = [
-            Work::Put,
-            Work::Get { is_local: false },
-            Work::Delete,
-            Work::Txn,
-        ];
-        for work in single_kinds
-            .into_iter()
-            .filter(|it| is_mixture && *it != group.work)
-        {
+        let get = Work::Get { is_local: false };
+        let kinds = [Work::Put, get, Work::Delete, Work::Txn].into_iter();
+        for work in kinds.filter(|it| is_mixture && *it != group.work) {
             simpler.extend(candidate(failing, |options| {
                 options.load.groups[index].work = work;
             }));
@@ -371,11 +350,10 @@ fn smaller_numbers(failing: &Failing) -> Vec<Case> {
     let options = &failing.case.options;
     let mut smaller = Vec::new();
     for knob in Knob::all(options) {
-        for number in knob
-            .get(options)
-            .into_iter()
-            .flat_map(|it| knob.candidates(it))
-        {
+        let Some(current) = knob.get(options) else {
+            continue;
+        };
+        for number in knob.candidates(current) {
             smaller.extend(candidate(failing, |options| knob.set(options, number)));
         }
     }

@@ -75,11 +75,11 @@ pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
 /// fault.
 pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
-    let quarters = plan.iter().filter_map(|fault| match fault.from {
+    let starts = plan.iter().filter_map(|fault| match fault.from {
         Trigger::At(at_ns) => Some(at_ns),
         Trigger::When { .. } => None,
     });
-    let Some(first_ns) = quarters.min() else {
+    let Some(first_ns) = starts.min() else {
         return Vec::new();
     };
     let earlier = [(9, 10), (3, 4), (1, 2), (1, 4)];

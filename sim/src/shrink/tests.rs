@@ -12,27 +12,19 @@ fn failing(seed: u64) -> Failing {
     options.members = 5;
     let is_needed = |fault: &Fault| matches!(fault.kind, Kind::Crash | Kind::Transfer);
     options.plan.retain(|fault| !is_needed(fault));
-    for (index, kind) in [Kind::Crash, Kind::Transfer, Kind::Reset]
-        .into_iter()
-        .enumerate()
-    {
+    for (index, kind) in (0..).zip([Kind::Crash, Kind::Transfer, Kind::Reset]) {
         options.plan.push(Fault {
             name: format!("added-{index}"),
             kind,
             target: Target::Leader,
-            from: Trigger::At(100_000_000 * (index as u64 + 1)),
+            from: Trigger::At(100_000_000 * (index + 1)),
             until: Trigger::At(50_000_000),
         });
     }
     normalize(&mut options);
     let case = Case::new(seed, options);
     let trial = fake_run(&case, u64::MAX);
-    Failing {
-        case,
-        failure: trial.failure.unwrap(),
-        events: trial.events,
-        simulated_ns: trial.simulated_ns,
-    }
+    Failing::new(case, trial).unwrap()
 }
 
 /// A fake simulator run that fails if it has a crash followed by a leadership transfer, at least
@@ -55,11 +47,13 @@ fn fake_run(case: &Case, events_max: u64) -> Trial {
     }
 }
 
-fn shrink(jobs: usize, failing: Failing) -> Failing {
+type Run<'a> = &'a (dyn Fn(&Case, u64) -> Trial + Sync);
+
+fn shrink(run: Run<'_>, jobs: usize, events_max: u64, failing: Failing) -> Failing {
     let mut shrinker = Shrinker {
-        run: &fake_run,
+        run,
         jobs,
-        events_max: u64::MAX,
+        events_max,
         is_stopped: &|| false,
         tell: &mut |_| {},
     };
@@ -69,7 +63,7 @@ fn shrink(jobs: usize, failing: Failing) -> Failing {
 #[test]
 fn shrinking_keeps_only_what_the_failure_requires() {
     for seed in 0..10 {
-        let small = shrink(1, failing(seed));
+        let small = shrink(&fake_run, 1, u64::MAX, failing(seed));
         let options = &small.case.options;
         let kinds: Vec<_> = options.plan.iter().map(|fault| &fault.kind).collect();
         assert_eq!(kinds, [&Kind::Crash, &Kind::Transfer], "seed {seed}");
@@ -84,7 +78,7 @@ fn shrinking_keeps_only_what_the_failure_requires() {
 #[test]
 fn result_is_independent_of_thread_count() {
     let text = |jobs| {
-        let small = shrink(jobs, failing(3));
+        let small = shrink(&fake_run, jobs, u64::MAX, failing(3));
         scenario::write("x", "", &small.case)
     };
     assert_eq!(text(1), text(4));
@@ -101,14 +95,7 @@ fn shrink_within(events_max: u64, work: u64, jobs: usize) -> String {
         budget::on_run(trial.events);
         trial
     };
-    let mut shrinker = Shrinker {
-        run: &run,
-        jobs,
-        events_max,
-        is_stopped: &|| false,
-        tell: &mut |_| {},
-    };
-    scenario::write("x", "", &shrinker.shrink(failing(3)).case)
+    scenario::write("x", "", &shrink(&run, jobs, events_max, failing(3)).case)
 }
 
 #[test]
@@ -119,40 +106,26 @@ fn result_under_a_budget_is_independent_of_machine_speed() {
     for part in 1..4 {
         let events_max = all * part / 4;
         let fast = shrink_within(events_max, 0, 1);
-        assert_eq!(
-            shrink_within(events_max, 50, 1),
-            fast,
-            "on a slower machine"
-        );
+        assert_eq!(shrink_within(events_max, 50, 1), fast, "slower machine");
         assert_eq!(shrink_within(events_max, 50, 4), fast, "on four threads");
         if part == 1 {
-            assert_ne!(
-                fast, unlimited,
-                "a quarter of the budget must cut the search short"
-            );
+            assert_ne!(fast, unlimited, "the budget must cut the search short");
         }
     }
 }
 
 #[test]
 fn candidates_with_a_different_failure_are_rejected() {
-    let failing = failing(1);
-    let mut shrinker = Shrinker {
-        run: &|case, events_max| {
-            let mut trial = fake_run(case, events_max);
-            if case.options.plan.len() < 3
-                && let Some(failure) = &mut trial.failure
-            {
-                failure.message = "something else happens".to_owned();
-            }
-            trial
-        },
-        jobs: 1,
-        events_max: u64::MAX,
-        is_stopped: &|| false,
-        tell: &mut |_| {},
+    let run = |case: &Case, events_max| {
+        let mut trial = fake_run(case, events_max);
+        if case.options.plan.len() < 3
+            && let Some(failure) = &mut trial.failure
+        {
+            failure.message = "something else happens".to_owned();
+        }
+        trial
     };
-    let small = shrinker.shrink(failing);
+    let small = shrink(&run, 1, u64::MAX, failing(1));
     assert_eq!(small.case.options.plan.len(), 3);
 }
 
@@ -205,18 +178,6 @@ fn storage_thresholds_shrink_to_trigger_sooner() {
     let case = Case::new(1, options);
     let trial = full(&case, u64::MAX);
     let before = trial.events;
-    let mut shrinker = Shrinker {
-        run: &full,
-        jobs: 1,
-        events_max: u64::MAX,
-        is_stopped: &|| false,
-        tell: &mut |_| {},
-    };
-    let small = shrinker.shrink(Failing {
-        case,
-        failure: trial.failure.unwrap(),
-        events: trial.events,
-        simulated_ns: trial.simulated_ns,
-    });
+    let small = shrink(&full, 1, u64::MAX, Failing::new(case, trial).unwrap());
     assert!(small.events * 100 < before, "{} of {before}", small.events);
 }
