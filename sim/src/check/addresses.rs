@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message as _;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::types::MemberId;
-use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
+use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry};
 
+use super::members::conf_change_of;
 use super::{Facts, Violation, show};
 
 /// The peer URLs of each member.
@@ -32,11 +32,9 @@ impl Default for Addresses {
 impl Addresses {
     /// Applies the next committed entry.
     pub fn push(&mut self, entry: &Entry) {
-        if entry.kind() != Ok(EntryType::EntryConfChange) {
+        let Some(change) = conf_change_of(entry) else {
             return;
-        }
-        let data = entry.data.clone().unwrap_or_default();
-        let change = ConfChange::decode(data).expect("a committed conf change is decodable");
+        };
         let mut urls = self.at(entry.index).clone();
         if self.apply_change(&mut urls, &change).is_some() {
             self.by_index.insert(entry.index, urls);
@@ -81,12 +79,9 @@ impl Addresses {
     ) -> Result<(), Violation> {
         let expected = self.at(applied);
         let mut others = expected.iter().filter(|(id, _)| **id != member);
-        let is_same = others
-            .by_ref()
-            .all(|(id, urls)| transport_urls.get(id) == Some(urls))
-            && transport_urls
-                .keys()
-                .all(|id| expected.contains_key(id) && *id != member);
+        let is_peer = |id: &MemberId| expected.contains_key(id) && *id != member;
+        let is_same = others.all(|(id, urls)| transport_urls.get(id) == Some(urls))
+            && transport_urls.keys().all(is_peer);
         facts.expect("members.urls", is_same, || {
             format!(
                 "{} gave its transport the peer URLs {} at applied index {applied}, but the \
@@ -126,9 +121,9 @@ fn show_urls(urls: &Urls, except: Option<MemberId>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
+    use crate::check::fixtures::*;
 
     fn change(index: u64, kind: ConfChangeType, member: MemberId, url: &str) -> Entry {
         let record = MemberRecord {
@@ -136,7 +131,7 @@ mod tests {
             peer_urls: vec![url.to_owned()],
             ..MemberRecord::default()
         };
-        let context = Bytes::from(serde_json::to_vec(&record).unwrap());
+        let context = serde_json::to_vec(&record).unwrap().into();
         let change = ConfChange::new(index, kind, member.0, context);
         Entry::conf_change(1, index, &change)
     }
@@ -144,49 +139,32 @@ mod tests {
     #[test]
     fn peer_urls_follow_the_log_and_mismatches_are_detected() {
         use ConfChangeType::{ConfChangeAddNode, ConfChangeRemoveNode, ConfChangeUpdateNode};
-        let (a, b) = (MemberId(1), MemberId(2));
         let mut addresses = Addresses::default();
         for entry in [
-            change(1, ConfChangeAddNode, a, "http://a"),
-            change(2, ConfChangeAddNode, b, "http://b"),
-            change(3, ConfChangeUpdateNode, a, "http://b"),
-            change(4, ConfChangeUpdateNode, a, "http://c"),
-            change(5, ConfChangeAddNode, b, "http://promoted"),
-            change(6, ConfChangeRemoveNode, b, ""),
-            change(7, ConfChangeUpdateNode, a, "http://b"),
+            change(1, ConfChangeAddNode, A, "http://a"),
+            change(2, ConfChangeAddNode, B, "http://b"),
+            change(3, ConfChangeUpdateNode, A, "http://b"),
+            change(4, ConfChangeUpdateNode, A, "http://c"),
+            change(5, ConfChangeAddNode, B, "http://promoted"),
+            change(6, ConfChangeRemoveNode, B, ""),
+            change(7, ConfChangeUpdateNode, A, "http://b"),
         ] {
             addresses.push(&entry);
         }
-        let at = |index, member| addresses.at(index).get(&member).map(|urls| urls[0].clone());
-        assert_eq!(
-            at(3, a).as_deref(),
-            Some("http://a"),
-            "the new URL belongs to another member"
-        );
-        assert_eq!(at(5, a).as_deref(), Some("http://c"));
-        assert_eq!(at(5, b).as_deref(), Some("http://b"));
-        assert_eq!((at(6, b), at(7, a).as_deref()), (None, Some("http://b")));
-        let mut facts = Facts::new();
-        let found = addresses.at(5).clone();
-        addresses.check(&mut facts, a, 5, &found).unwrap();
-        let late = addresses.check(&mut facts, a, 6, &found).unwrap_err();
-        assert_eq!(late.property, "members.urls");
+        let at = |index, member| addresses.at(index).get(&member).map(|urls| &*urls[0]);
+        assert_eq!(at(3, A), Some("http://a"), "B has the requested URL");
+        assert_eq!((at(5, A), at(5, B)), (Some("http://c"), Some("http://b")));
+        assert_eq!((at(6, B), at(7, A)), (None, Some("http://b")));
+        let check = |applied| addresses.check(&mut Facts::new(), A, applied, addresses.at(5));
+        check(5).unwrap();
+        assert_eq!(violated(check(6)), "members.urls");
         let accepts = |urls: &[(MemberId, &str)]| {
             let urls = urls.iter().map(|(id, url)| (*id, vec![(*url).to_owned()]));
-            let accepts = urls.collect();
-            let mut facts = Facts::new();
-            addresses
-                .check_transport(&mut facts, a, 5, &accepts)
-                .is_ok()
+            let checked = addresses.check_transport(&mut Facts::new(), A, 5, &urls.collect());
+            checked.is_ok()
         };
-        assert!(accepts(&[(b, "http://b")]));
-        assert!(
-            !accepts(&[]) && !accepts(&[(b, "http://a")]),
-            "missing or wrong URL"
-        );
-        assert!(
-            !accepts(&[(a, "http://c"), (b, "http://b")]),
-            "includes the member itself"
-        );
+        assert!(accepts(&[(B, "http://b")]));
+        assert!(!accepts(&[]) && !accepts(&[(B, "http://a")]));
+        assert!(!accepts(&[(A, "http://c"), (B, "http://b")]), "own URL");
     }
 }

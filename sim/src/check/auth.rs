@@ -148,64 +148,48 @@ fn show_decisions(decided: &Result<(), RequestError>, wanted: &Result<(), Reques
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
     use quorate_core::auth::Auth as Store;
     use quorate_proto::authpb::{Permission, Role, User};
     use quorate_proto::etcdserverpb as pb;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
+    use crate::check::fixtures::{A, ledger_of, request, violated};
     use crate::model::Model;
 
     /// Returns a model with auth enabled, in which the user `ann` may read the key `a`.
     fn model_with_auth() -> Model {
-        let mut model = Model::new(1);
-        let user = |name: &str| pb::InternalRaftRequest {
-            auth_user_add: Some(pb::AuthUserAddRequest {
+        let user = |name: &str| {
+            let add = pb::AuthUserAddRequest {
                 name: name.to_owned(),
                 ..Default::default()
-            }),
-            ..Default::default()
+            };
+            request(|it| it.auth_user_add = Some(add))
         };
-        let grant = |user: &str, role: &str| pb::InternalRaftRequest {
-            auth_user_grant_role: Some(pb::AuthUserGrantRoleRequest {
-                user: user.to_owned(),
-                role: role.to_owned(),
-            }),
-            ..Default::default()
+        let grant = |user: &str, role: &str| {
+            let (user, role) = (user.to_owned(), role.to_owned());
+            request(|it| {
+                it.auth_user_grant_role = Some(pb::AuthUserGrantRoleRequest { user, role })
+            })
         };
-        let role = pb::InternalRaftRequest {
-            auth_role_add: Some(pb::AuthRoleAddRequest {
-                name: "reader".to_owned(),
-            }),
-            ..Default::default()
-        };
-        let permission = pb::InternalRaftRequest {
-            auth_role_grant_permission: Some(pb::AuthRoleGrantPermissionRequest {
-                name: "reader".to_owned(),
-                perm: Some(read_permission("a")),
-            }),
-            ..Default::default()
-        };
-        let enable = pb::InternalRaftRequest {
-            auth_enable: Some(pb::AuthEnableRequest {}),
-            ..Default::default()
-        };
-        let requests = [
+        let (name, perm) = ("reader".to_owned(), Some(read_permission("a")));
+        let role = pb::AuthRoleAddRequest { name: name.clone() };
+        let permission = pb::AuthRoleGrantPermissionRequest { name, perm };
+        let ledger = ledger_of([
             user("root"),
             user("ann"),
             grant("root", "root"),
-            role,
-            permission,
+            request(|it| it.auth_role_add = Some(role)),
+            request(|it| it.auth_role_grant_permission = Some(permission)),
             grant("ann", "reader"),
-            enable,
-        ];
-        for (index, request) in (1..).zip(requests) {
-            let entry = Entry::normal(1, index, request.encode_to_vec().into());
-            let (_, applied) = model.apply(&entry).unwrap();
-            applied.unwrap();
-        }
-        model
+            request(|it| it.auth_enable = Some(pb::AuthEnableRequest {})),
+        ]);
+        assert!((1..=7).all(|index| ledger.at(index).response().is_some()));
+        ledger.model().clone()
+    }
+
+    fn ann() -> Identity {
+        let user = "ann".to_owned();
+        Identity { user, revision: 7 }
     }
 
     fn read_permission(key: &'static str) -> Permission {
@@ -233,17 +217,11 @@ mod tests {
         }
     }
 
-    const A: MemberId = MemberId(1);
-
     #[test]
     fn stopped_error_is_not_an_auth_decision() {
-        let ann = Identity {
-            user: "ann".to_owned(),
-            revision: 7,
-        };
         let denied = Err(RequestError::PermissionDenied);
         let check = |decision| {
-            check_permit(&mut Facts::new(), A, (&decision, &denied), &ann, Some(7)).is_ok()
+            check_permit(&mut Facts::new(), A, (&decision, &denied), &ann(), Some(7)).is_ok()
         };
         assert!(check(denied.clone()) && check(Err(RequestError::Stopped)));
         assert!(!check(Ok(())) && !check(Err(RequestError::UserNotFound)));
@@ -252,24 +230,20 @@ mod tests {
     #[test]
     fn detects_wrong_auth_decision() {
         let model = model_with_auth();
-        let ann = Identity {
-            user: "ann".to_owned(),
-            revision: 7,
-        };
         let decide = |contents: AuthContents| {
             let store = Store::restore(contents);
             let rules = (store.rules(), model.auth_at(7));
-            check_read(&mut Facts::new(), A, rules, &ann, (b"a", b""))
+            check_read(&mut Facts::new(), A, rules, &ann(), (b"a", b""))
         };
         assert_eq!(decide(contents("a")), Ok(Ok(())));
-        assert_eq!(decide(contents("b")).unwrap_err().property, "auth.decision");
+        assert_eq!(violated(decide(contents("b"))), "auth.decision");
         let before = model.auth_at(6);
         assert!(!before.enabled && model.auth_at(7).enabled);
         let store = Store::restore(contents("a"));
         let mut facts = Facts::new();
         check_rules(&mut facts, A, store.rules(), model.auth_at(7)).unwrap();
         let early = check_rules(&mut facts, A, store.rules(), before);
-        assert_eq!(early.unwrap_err().property, "auth.decision");
+        assert_eq!(violated(early), "auth.decision");
     }
 
     #[test]
@@ -280,10 +254,8 @@ mod tests {
         };
         assert!(check(&contents("a")));
         assert!(!check(&contents("b")), "wrong permission");
-        let without_users = AuthContents {
-            users: Vec::new(),
-            ..contents("a")
-        };
+        let mut without_users = contents("a");
+        without_users.users.clear();
         assert!(!check(&without_users));
     }
 }

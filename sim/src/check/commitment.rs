@@ -29,18 +29,17 @@ pub fn check_first_commit(
         (false, false) => None,
     };
     let term = log.term(now.committed);
-    facts.expect("raft.own-term", leader_term.is_some() && term == leader_term, || {
-        let (index, term) = (now.committed, term.unwrap_or_default());
+    let is_own_term = leader_term.is_some() && term == leader_term;
+    facts.expect("raft.own-term", is_own_term, || {
+        let (member, index, term) = (show::member(member), now.committed, term.unwrap_or(0));
         match leader_term {
             Some(leader_term) => format!(
-                "{}, the leader in term {leader_term}, committed up to entry {index} from term {term} \
-                 without committing an entry from its own term",
-                show::member(member)
+                "{member}, the leader in term {leader_term}, committed up to entry {index} from \
+                 term {term} without committing an entry from its own term"
             ),
             None => format!(
-                "{} was the first to commit entry {index} (term {term}), but it was not the \
-                 leader",
-                show::member(member)
+                "{member} was the first to commit entry {index} (term {term}), but it was not the \
+                 leader"
             ),
         }
     })
@@ -48,37 +47,26 @@ pub fn check_first_commit(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_commit_of_earlier_term_entry_by_counting_replicas() {
         let mut log = ShadowLog::default();
-        assert!(log.append(&[2, 4].map(|term| Entry::normal(term, term / 2, Bytes::new()))));
+        assert!(log.append(&entries(&[(1, 2), (2, 4)])));
         let at = |term, committed, leads| Position {
             term,
             committed,
             applied: 0,
             leads,
         };
-        let check = |before, now| {
-            check_first_commit(&mut Facts::new(), MemberId(1), &log, before, now).is_ok()
-        };
+        let check =
+            |before, now| check_first_commit(&mut Facts::new(), A, &log, before, now).is_ok();
         let leader = at(4, 0, true);
-        assert!(
-            check(leader, at(4, 2, true)),
-            "commits an entry of its own term"
-        );
+        assert!(check(leader, at(4, 2, true)), "entry of its own term");
         assert!(!check(leader, at(4, 1, true)), "figure 8");
-        assert!(
-            check(leader, at(5, 2, false)),
-            "the leader stepped down after committing"
-        );
-        assert!(
-            !check(at(4, 0, false), at(4, 2, false)),
-            "a follower cannot be the first to commit"
-        );
+        assert!(check(leader, at(5, 2, false)), "stepped down afterward");
+        assert!(!check(at(4, 0, false), at(4, 2, false)), "a follower");
     }
 }

@@ -29,17 +29,14 @@ pub fn check(
         && same_members(&found.learners, &expected.learners);
     facts.expect("raft.conf-state", is_same, || {
         let ids = |ids: &[u64]| show::members(ids.iter().copied().map(MemberId));
-        let joint = if is_joint {
-            " in a joint configuration"
-        } else {
-            ""
-        };
+        let joint = is_joint.then_some(" in a joint configuration");
         format!(
-            "{} has a Raft configuration with voters {} and learners {}{joint} at index \
+            "{} has a Raft configuration with voters {} and learners {}{} at index \
              {applied}, but the committed log gives {expected}",
             show::member(member),
             ids(&found.voters),
-            ids(&found.learners)
+            ids(&found.learners),
+            joint.unwrap_or_default()
         )
     })
 }
@@ -47,26 +44,19 @@ pub fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_wrong_raft_configuration() {
         let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
         let expected = Members::new(ids(&[1, 2]), ids(&[3]));
-        let check =
-            |found: &ConfState| check(&mut Facts::new(), MemberId(1), 7, found, &expected).is_ok();
-        assert!(check(&ConfState::simple(vec![2, 1], vec![3])));
-        assert!(
-            !check(&ConfState::simple(vec![1, 2, 3], vec![])),
-            "learner promoted too early"
-        );
-        assert!(
-            !check(&ConfState::simple(vec![1, 2], vec![])),
-            "learner is missing"
-        );
-        let joint = ConfState {
-            voters_outgoing: vec![1, 2],
-            ..ConfState::simple(vec![1, 2], vec![3])
-        };
+        let check = |found: &ConfState| check(&mut Facts::new(), A, 7, found, &expected).is_ok();
+        let simple = ConfState::simple;
+        assert!(check(&simple(vec![2, 1], vec![3])));
+        assert!(!check(&simple(vec![1, 2, 3], vec![])), "promoted too early");
+        assert!(!check(&simple(vec![1, 2], vec![])), "learner is missing");
+        let mut joint = simple(vec![1, 2], vec![3]);
+        joint.voters_outgoing = vec![1, 2];
         assert!(!check(&joint));
     }
 }

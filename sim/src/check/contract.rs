@@ -53,16 +53,14 @@ pub fn check_once(
     log_start_of: impl Fn(u64) -> u64,
 ) -> Result<(), Violation> {
     for index in from..=ledger.last() {
-        let committed = ledger.get(index).expect("the index is committed");
+        let committed = ledger.at(index);
         let Some((id, _)) = &committed.applied else {
             continue;
         };
         let payload = committed.entry.payload();
         let first = log_start_of(*id);
-        let is_same = |index: &&u64| {
-            let other = ledger.get(**index).expect("the index is committed");
-            **index >= first && other.entry.payload() == payload
-        };
+        let is_same =
+            |other: &&u64| **other >= first && ledger.at(**other).entry.payload() == payload;
         let indexes: Vec<_> = ledger.indexes_of(*id).iter().filter(is_same).collect();
         facts.expect("contract.once", indexes.len() <= 1, || {
             let locations = indexes.iter().map(|index| format!("index {index}"));
@@ -143,29 +141,15 @@ pub fn check_error(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use prost::Message as _;
-    use quorate_proto::etcdserverpb as pb;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
-    use crate::model::Model;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_request_committed_twice() {
-        let mut ledger = Ledger::new(Model::new(1));
-        let (mut facts, mut results) = (Facts::new(), Vec::new());
+        let (mut ledger, mut facts, mut results) = (ledger_of([]), Facts::new(), Vec::new());
         for (index, id, key) in [(1, 7, "a"), (2, 8, "a"), (3, 7, "b"), (4, 7, "a")] {
-            let request = pb::InternalRaftRequest {
-                id,
-                put: Some(pb::PutRequest {
-                    key: key.into(),
-                    ..pb::PutRequest::default()
-                }),
-                ..pb::InternalRaftRequest::default()
-            };
-            let payload = Bytes::from(request.encode_to_vec());
-            ledger.push(Entry::normal(1, index, payload));
+            commit(&mut ledger, with_id(id, put(key, "")));
             results.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
         }
         assert_eq!(results, [true, true, true, false]);
@@ -175,18 +159,9 @@ mod tests {
 
     #[test]
     fn detects_reuse_of_request_id_from_own_log() {
-        let mut ledger = Ledger::new(Model::new(1));
-        for (index, id) in [(1, 7), (2, 8), (3, 9)] {
-            let request = pb::InternalRaftRequest {
-                id,
-                put: Some(pb::PutRequest::default()),
-                ..pb::InternalRaftRequest::default()
-            };
-            let payload = Bytes::from(request.encode_to_vec());
-            ledger.push(Entry::normal(1, index, payload));
-        }
+        let ledger = ledger_of([7, 8, 9].map(|id| with_id(id, put("k", ""))));
         let mut facts = Facts::new();
-        let mut check = |id| check_id(&mut facts, &ledger, MemberId(1), id, &(2..3)).is_ok();
+        let mut check = |id| check_id(&mut facts, &ledger, A, id, &(2..3)).is_ok();
         assert_eq!([7, 8, 9, 10].map(&mut check), [true, false, true, true]);
     }
 

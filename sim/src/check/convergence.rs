@@ -10,6 +10,8 @@ use quorate_proto::etcdserverpb::AlarmMember;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_convergence::*;
 
+const NO_MEMBERS: &str = "the cluster has no members";
+
 /// A member's state at the end of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalState {
@@ -45,10 +47,7 @@ pub fn check_stall_is_justified(
 /// Checks that all members have the same final state.
 pub fn check(facts: &mut Facts, states: &BTreeMap<MemberId, FinalState>) -> Result<(), Violation> {
     let Some((reference, first)) = states.first_key_value() else {
-        return Err(Violation::new(
-            "converge.equal",
-            "the cluster has no members",
-        ));
+        return Err(Violation::new("converge.equal", NO_MEMBERS));
     };
     for (member, state) in states {
         facts.expect("converge.equal", state == first, || {
@@ -69,10 +68,7 @@ pub fn check_checkpoints(
     checkpoints: &BTreeMap<MemberId, Bytes>,
 ) -> Result<(), Violation> {
     let Some((first, checkpoint)) = checkpoints.first_key_value() else {
-        return Err(Violation::new(
-            "converge.images",
-            "the cluster has no members",
-        ));
+        return Err(Violation::new("converge.images", NO_MEMBERS));
     };
     for (member, other) in checkpoints {
         let is_equal = !other.is_empty() && other == checkpoint;
@@ -114,6 +110,7 @@ pub fn check_leases(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn stall_is_justified_only_without_a_majority_of_intact_disks() {
@@ -121,17 +118,17 @@ mod tests {
         check_stall_is_justified(&mut facts, 1, 3).unwrap();
         check_stall_is_justified(&mut facts, 2, 4).unwrap();
         let refused = check_stall_is_justified(&mut facts, 2, 3);
-        assert_eq!(refused.unwrap_err().property, "converge.live");
+        assert_eq!(violated(refused), "converge.live");
         assert!(check_stall_is_justified(&mut facts, 3, 5).is_err());
     }
 
     #[test]
     fn detects_differing_checkpoints() {
         let mut facts = Facts::new();
-        let mut checkpoints = BTreeMap::from([(MemberId(1), Bytes::from_static(b"same"))]);
-        checkpoints.insert(MemberId(2), Bytes::from_static(b"same"));
+        let mut checkpoints = BTreeMap::from([(A, Bytes::from_static(b"same"))]);
+        checkpoints.insert(B, Bytes::from_static(b"same"));
         check_checkpoints(&mut facts, &checkpoints).unwrap();
-        checkpoints.insert(MemberId(3), Bytes::from_static(b"sane"));
+        checkpoints.insert(C, Bytes::from_static(b"sane"));
         assert!(check_checkpoints(&mut facts, &checkpoints).is_err());
         assert!(check_checkpoints(&mut facts, &BTreeMap::new()).is_err());
     }
@@ -146,41 +143,26 @@ mod tests {
             earlier: Some((3, 4)),
             alarms: Vec::new(),
         };
-        let mut states = BTreeMap::from([(MemberId(1), state.clone())]);
-        states.insert(MemberId(2), state.clone());
+        let mut states = BTreeMap::from([(A, state.clone())]);
+        states.insert(B, state.clone());
         let mut facts = Facts::new();
         check(&mut facts, &states).unwrap();
-        for other in [
-            FinalState {
-                hash: 8,
-                ..state.clone()
-            },
-            FinalState {
-                applied: 8,
-                ..state.clone()
-            },
-            FinalState {
-                revision: 6,
-                ..state.clone()
-            },
-            FinalState {
-                compacted: 2,
-                ..state.clone()
-            },
-            FinalState {
-                alarms: vec![AlarmMember::default()],
-                ..state.clone()
-            },
-            FinalState {
-                earlier: Some((3, 5)),
-                ..state.clone()
-            },
-        ] {
-            states.insert(MemberId(3), other);
+        let changes: [fn(&mut FinalState); 6] = [
+            |it| it.hash = 8,
+            |it| it.applied = 8,
+            |it| it.revision = 6,
+            |it| it.compacted = 2,
+            |it| it.alarms.push(AlarmMember::default()),
+            |it| it.earlier = Some((3, 5)),
+        ];
+        for change in changes {
+            let mut other = state.clone();
+            change(&mut other);
+            states.insert(C, other);
             assert!(check(&mut facts, &states).is_err());
         }
         assert!(check(&mut facts, &BTreeMap::new()).is_err());
-        check_leases(&mut facts, MemberId(1), &[3], &[3]).unwrap();
-        assert!(check_leases(&mut facts, MemberId(1), &[3], &[]).is_err());
+        check_leases(&mut facts, A, &[3], &[3]).unwrap();
+        assert!(check_leases(&mut facts, A, &[3], &[]).is_err());
     }
 }

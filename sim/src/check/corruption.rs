@@ -105,57 +105,44 @@ mod tests {
     use quorate_core::types::Revision;
 
     use super::*;
+    use crate::check::fixtures::*;
 
-    fn ahead(member: u64) -> Finding {
+    /// Checks a report by member A that `member` is ahead of the leader.
+    fn report(corruption: &Corruption, voters: usize, member: MemberId) -> Result<(), Violation> {
         let (newest, leader) = (Revision(9), Revision(8));
-        Finding {
-            member: MemberId(member),
-            kind: FindingKind::AheadOfLeader { newest, leader },
-        }
+        let kind = FindingKind::AheadOfLeader { newest, leader };
+        corruption.on_compared(&mut Facts::new(), voters, A, &[Finding { member, kind }])
     }
 
     #[test]
     fn detects_false_corruption_report() {
         let (mut corruption, mut facts) = (Corruption::default(), Facts::new());
-        let reporter = MemberId(1);
-        corruption
-            .on_compared(&mut facts, 3, reporter, &[])
-            .unwrap();
-        let alarm = corruption.on_compared(&mut facts, 3, reporter, &[ahead(2)]);
-        assert_eq!(alarm.unwrap_err().property, "corruption.no-false-alarm");
-        assert!(
-            corruption
-                .on_alarm(&mut facts, 3, 1 << 48, MemberId(2))
-                .is_err()
+        corruption.on_compared(&mut facts, 3, A, &[]).unwrap();
+        assert_eq!(
+            violated(report(&corruption, 3, B)),
+            "corruption.no-false-alarm"
         );
-        corruption.alter(MemberId(2));
-        let mut compare =
-            |voters, of| corruption.on_compared(&mut facts, voters, reporter, &[ahead(of)]);
-        compare(3, 2).unwrap();
-        assert!(compare(3, 3).is_err());
+        assert!(corruption.on_alarm(&mut facts, 3, 1 << 48, B).is_err());
+        corruption.alter(B);
+        report(&corruption, 3, B).unwrap();
+        assert!(report(&corruption, 3, C).is_err());
         // After a snapshot, two of three members are corrupted, so the majority blames the healthy
         // one.
-        corruption.alter(MemberId(3));
-        let mut compare =
-            |voters, of| corruption.on_compared(&mut facts, voters, reporter, &[ahead(of)]);
-        compare(3, 1).unwrap();
-        assert!(compare(5, 1).is_err());
+        corruption.alter(C);
+        report(&corruption, 3, A).unwrap();
+        assert!(report(&corruption, 5, A).is_err());
     }
 
     #[test]
     fn only_a_corrupted_member_may_blame_a_healthy_one() {
         let (mut corruption, mut facts) = (Corruption::default(), Facts::new());
-        corruption.alter(MemberId(2));
+        corruption.alter(B);
         let mut alarm = |reporter: u64, member| {
             let raised = corruption.on_alarm(&mut facts, 3, reporter << 48 | 7, MemberId(member));
             raised.map_err(|violation| violation.property)
         };
         assert_eq!(alarm(1, 2), Ok(()));
-        assert_eq!(
-            alarm(1, 0),
-            Ok(()),
-            "member 0 means that the culprit is unknown"
-        );
+        assert_eq!(alarm(1, 0), Ok(()), "member 0 stands for unknown");
         assert_eq!(alarm(1, 3), Err("corruption.member"));
         assert_eq!(alarm(2, 3), Ok(()));
     }

@@ -18,15 +18,16 @@ use crate::disk::SimDisk;
 /// acknowledged.
 pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Result<(), Violation> {
     for &index in ledger.indexes_of(id) {
-        let committed = ledger
-            .get(index)
-            .expect("indexes_of returns committed indexes");
-        facts.expect("durable.ack", raft.on_quorum(&committed.entry), || {
-            format!(
-                "request {id:x} was acknowledged to the client, but entry {index} was not yet \
+        facts.expect(
+            "durable.ack",
+            raft.on_quorum(&ledger.at(index).entry),
+            || {
+                format!(
+                    "request {id:x} was acknowledged to the client, but entry {index} was not yet \
                  synced on a quorum of voters"
-            )
-        })?;
+                )
+            },
+        )?;
     }
     Ok(())
 }
@@ -40,11 +41,7 @@ pub fn check_recovered(
     shadow: &Shadow,
     found: &RecoveredLog<'_>,
 ) -> Result<(), Violation> {
-    let Shadow {
-        durable,
-        hard_state: synced,
-        ..
-    } = shadow;
+    let (durable, synced) = (&shadow.durable, &shadow.hard_state);
     let verb = match property {
         "durable.platter" => "would lose",
         _ => "lost",
@@ -53,14 +50,7 @@ pub fn check_recovered(
     let keeps_vote = state.term > synced.term
         || (state.term == synced.term && (state.vote == synced.vote || synced.vote == 0));
     facts.expect(property, keeps_vote, || {
-        let [state, synced] = [&state, synced].map(|state| match state.vote {
-            0 => format!("term {} and no vote", state.term),
-            vote => format!(
-                "term {} and a vote for {}",
-                state.term,
-                show::member(MemberId(vote))
-            ),
-        });
+        let [state, synced] = [&state, synced].map(show::term_and_vote);
         format!(
             "{} {verb} its term or vote: recovery finds {state}, but it had synced {synced}",
             show::member(member)
@@ -68,24 +58,15 @@ pub fn check_recovered(
     })?;
     // An unsynced snapshot may survive a crash. If it conflicts with the synced entries, it
     // legitimately replaces them.
-    if durable
-        .term(found.base)
-        .is_some_and(|term| term != found.base_term)
-    {
+    let base_term = durable.term(found.base);
+    if base_term.is_some_and(|term| term != found.base_term) {
         return Ok(());
     }
     // An unsynced write may survive a crash, and may have truncated the log to append newer
     // entries.
-    let replaces = |entry: &&Entry| {
-        durable
-            .term(entry.index)
-            .is_none_or(|term| term < entry.term)
-    };
-    let truncated_at = found
-        .entries
-        .iter()
-        .find(replaces)
-        .map_or(u64::MAX, |entry| entry.index);
+    let replaces = |it: &&Entry| durable.term(it.index).is_none_or(|term| term < it.term);
+    let first_replacement = found.entries.iter().find(replaces);
+    let truncated_at = first_replacement.map_or(u64::MAX, |entry| entry.index);
     let lost = (found.base + 1..=durable.last().min(truncated_at - 1))
         .find(|&index| found.entry(index) != durable.entry(index));
     facts.expect(property, lost.is_none(), || {
@@ -174,18 +155,13 @@ pub fn check_power_loss(
     }
     let durable_disk = disk.durable_copy_of(&options.directory);
     let recovered = wal::recover(durable_disk, options.clone()).map_err(|error| {
-        Violation::new(
-            "durable.platter",
-            format!(
-                "the WAL of {} cannot be recovered from its synced data: {error}",
-                show::member(member)
-            ),
-        )
+        let member = show::member(member);
+        let detail =
+            format!("the WAL of {member} cannot be recovered from its synced data: {error}");
+        Violation::new("durable.platter", detail)
     })?;
-    let (base, base_term) = recovered
-        .snapshots
-        .last()
-        .map_or((0, 0), |snapshot| (snapshot.index.0, snapshot.term.0));
+    let snapshot = recovered.snapshots.last();
+    let (base, base_term) = snapshot.map_or((0, 0), |it| (it.index.0, it.term.0));
     let found = RecoveredLog {
         base,
         base_term,
@@ -197,30 +173,17 @@ pub fn check_power_loss(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use quorate_core::boundary::Write;
-    use quorate_core::types::{ClusterId, Index, WriteNumber};
+    use quorate_core::types::{ClusterId, Index};
 
     use super::*;
+    use crate::check::fixtures::*;
     use crate::disk::DiskFaults;
-    use crate::model::Model;
     use crate::random::{Purpose, Stream};
 
-    const A: MemberId = MemberId(1);
-
-    fn write(number: u64, index: u64) -> Write {
-        Write {
-            number: WriteNumber(number),
-            entries: vec![Entry::normal(1, index, Bytes::new())],
-            hard_state: Some(HardState {
-                term: 1,
-                vote: 1,
-                commit: 0,
-            }),
-            snapshot: None,
-            must_sync: true,
-            ..Write::default()
-        }
+    /// Returns the WAL write with this number, which holds the entry with the same index.
+    fn write(number: u64) -> Write {
+        wal_write(number, &[(number, 1)], Some(hard_state(1, 1)))
     }
 
     #[test]
@@ -237,7 +200,7 @@ mod tests {
         let mut log = wal::Wal::create(disk.clone(), options.clone(), metadata).unwrap();
         let (mut shadow, mut facts) = (Shadow::default(), Facts::new());
         for (number, is_synced) in [(1, true), (2, false)] {
-            let write = write(number, number);
+            let write = write(number);
             shadow.emit(&write, None);
             log.append(&write).unwrap();
             if is_synced {
@@ -255,39 +218,30 @@ mod tests {
     fn detects_gap_or_wrong_entry_in_wal_copy() {
         let mut shadow = Shadow::default();
         for number in 1..=3 {
-            let write = write(number, number);
+            let write = write(number);
             shadow.emit(&write, None);
             shadow.written(write.number);
         }
-        let entry = |term, index| Entry::normal(term, index, Bytes::new());
-        let check = |entries: Vec<Entry>| {
-            let copied = Copied {
-                first: Index(2),
-                entries: Ok(entries),
-            };
+        let check = |positions: &[(u64, u64)]| {
+            let (first, entries) = (Index(2), Ok(entries(positions)));
+            let copied = Copied { first, entries };
             check_copy(&mut Facts::new(), A, &copied, &shadow).is_ok()
         };
-        assert!(check(vec![entry(1, 2), entry(1, 3)]) && check(Vec::new()));
-        assert!(!check(vec![entry(1, 2), entry(9, 3)]) && !check(vec![entry(1, 3)]));
+        assert!(check(&[(2, 1), (3, 1)]) && check(&[]));
+        assert!(!check(&[(2, 1), (3, 9)]) && !check(&[(3, 1)]));
     }
 
     #[test]
     fn detects_ack_before_quorum_has_synced() {
-        let (mut raft, mut facts) = (Raft::new(&[A, MemberId(2), MemberId(3)], 0), Facts::new());
-        let mut ledger = Ledger::new(Model::new(1));
-        let request = quorate_proto::etcdserverpb::InternalRaftRequest {
-            id: 77,
-            ..Default::default()
-        };
-        let payload = Bytes::from(prost::Message::encode_to_vec(&request));
-        let mut write = write(1, 1);
-        write.entries = vec![Entry::normal(1, 1, payload)];
-        ledger.push(write.entries[0].clone());
+        let (mut raft, mut facts) = (Raft::new(&[A, B, C], 0), Facts::new());
+        let ledger = ledger_of([with_id(77, put("k", "v"))]);
+        let mut write = write(1);
+        write.entries = vec![ledger.at(1).entry.clone()];
         raft.on_write(&mut facts, A, &write).unwrap();
         raft.on_written(A, write.number);
         assert!(on_ack(&mut facts, &raft, &ledger, 77).is_err());
-        raft.on_write(&mut facts, MemberId(2), &write).unwrap();
-        raft.on_written(MemberId(2), write.number);
+        raft.on_write(&mut facts, B, &write).unwrap();
+        raft.on_written(B, write.number);
         on_ack(&mut facts, &raft, &ledger, 77).unwrap();
     }
 }

@@ -18,8 +18,8 @@ use super::ledger::Ledger;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_history::*;
 use crate::history::{
-    CheckStats, Compare, CompareCondition, History, HistoryError, KeyValue, Keys, Operation, Step,
-    StepResult,
+    CheckStats, Compare, CompareCondition, History, HistoryError, KeyValue, Keys, Operation,
+    OperationResponse, Step, StepResult,
 };
 use crate::random::Stream;
 
@@ -86,11 +86,8 @@ fn compare_verdicts(
     );
     let agrees = is_decided && (black_box.is_ok() || white_box.is_err());
     facts.expect("linearizable.history", agrees, || {
-        let fault = black_box
-            .as_ref()
-            .err()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let fault = black_box.as_ref().err().map(ToString::to_string);
+        let fault = fault.unwrap_or_default();
         match is_decided {
             true => format!(
                 "the linearizability checker rejected a history of {operations} operations that \
@@ -135,7 +132,7 @@ fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
             floors[number] = highest;
         }
         let Some(response) = response else { continue };
-        let (revision, wrote) = (response.revision, response.results.iter().any(is_write));
+        let (revision, wrote) = (response.revision, response.is_write());
         if !is_start {
             highest = highest.max(revision);
         } else if revision < highest || (wrote && revision == highest) {
@@ -160,17 +157,12 @@ fn check_changes_have_writers(
     let mut values: BTreeMap<_, i64> = BTreeMap::new();
     let mut deletions: BTreeMap<_, Vec<i64>> = BTreeMap::new();
     for (operation, floor) in history.0.iter().zip(floors) {
-        for step in operation.success.iter().chain(&operation.failure) {
-            match step {
-                Step::Put { key, value } => {
-                    keys.insert(key.as_bytes());
-                    let lowest = values.entry((key.as_bytes(), value.as_bytes()));
-                    let lowest = lowest.or_insert(*floor);
-                    *lowest = (*lowest).min(*floor);
-                }
-                Step::Get(target) | Step::Delete(target) => {
-                    keys.insert(target.key.as_bytes());
-                }
+        for step in operation.steps() {
+            keys.insert(step.key().as_bytes());
+            if let Step::Put { key, value } = step {
+                let lowest = values.entry((key.as_bytes(), value.as_bytes()));
+                let lowest = lowest.or_insert(*floor);
+                *lowest = (*lowest).min(*floor);
             }
             if let (Step::Delete(target), None) = (step, &operation.answer) {
                 let floors = deletions.entry(target.key.as_bytes()).or_default();
@@ -178,7 +170,7 @@ fn check_changes_have_writers(
             }
         }
         if let Some(response) = &operation.answer
-            && response.results.iter().any(is_write)
+            && response.is_write()
         {
             completed.insert(response.revision);
         }
@@ -215,7 +207,7 @@ fn check_response(ledger: &Ledger, operation: &Operation) -> Result<(), String> 
             "it returned revision {revision}, which was never committed"
         ));
     }
-    let wrote = response.results.iter().any(is_write);
+    let wrote = response.is_write();
     let before = revision - i64::from(wrote);
     let mod_revision = |key: &str| {
         let kv = model.get(key.as_bytes(), before);
@@ -233,11 +225,7 @@ fn check_response(ledger: &Ledger, operation: &Operation) -> Result<(), String> 
             "it took the wrong transaction branch at revision {revision}"
         ));
     }
-    let chosen = if response.succeeded {
-        &operation.success
-    } else {
-        &operation.failure
-    };
+    let chosen = operation.branch(response.succeeded);
     for (step, found) in chosen.iter().zip(&response.results) {
         let fits = match (step, found) {
             (Step::Put { key, value }, StepResult::Put) => {
@@ -248,7 +236,7 @@ fn check_response(ledger: &Ledger, operation: &Operation) -> Result<(), String> 
                 let kv = model.get(keys.key.as_bytes(), revision);
                 let expected = kv.map(|kv| KeyValue {
                     key: keys.key.clone(),
-                    value: String::from_utf8_lossy(&kv.value).into_owned(),
+                    value: text(&kv.value),
                     mod_revision: kv.mod_revision,
                 });
                 found.iter().eq(expected.iter())
@@ -288,27 +276,16 @@ fn show_step(step: &Step, found: &StepResult) -> String {
     }
 }
 
-fn is_write(found: &StepResult) -> bool {
-    match found {
-        StepResult::Put => true,
-        StepResult::Got(_) => false,
-        StepResult::Deleted(count) => *count > 0,
-    }
-}
-
 /// Falsifies one random response with a stale value, a missing key, a value that was never written,
 /// or a wrong revision. Returns whether it changed anything.
 fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
-    let has_response = |operation: &&mut Operation| operation.answer.is_some();
-    let mut completed: Vec<_> = history.0.iter_mut().filter(has_response).collect();
+    let responses = history.0.iter_mut().filter_map(|it| it.answer.as_mut());
+    let mut completed: Vec<_> = responses.collect();
     if completed.is_empty() {
         return false;
     }
     let index = stream.below(completed.len() as u64) as usize;
-    let response = completed[index]
-        .answer
-        .as_mut()
-        .expect("only operations with a response were selected");
+    let response = completed.swap_remove(index);
     let shift = if stream.chance(500_000) { 1 } else { -1 };
     match &mut response.results[..] {
         [StepResult::Got(kvs)] => match (stream.below(4), kvs.first_mut()) {
@@ -317,7 +294,7 @@ fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
             (2, Some(kv)) => {
                 let earlier = ledger.model().get(kv.key.as_bytes(), kv.mod_revision - 1);
                 let Some(earlier) = earlier else { return false };
-                kv.value = String::from_utf8_lossy(&earlier.value).into_owned();
+                kv.value = text(&earlier.value);
                 kv.mod_revision = earlier.mod_revision;
             }
             _ => response.revision += shift,
@@ -342,35 +319,25 @@ pub fn operation(
         return Some(Operation::of(client, began_ns, Step::Delete(keys)));
     }
     let txn = request.txn.as_ref()?;
-    let compares = txn
-        .compare
-        .iter()
-        .map(|compare| match compare.target_union {
-            Some(TargetUnion::ModRevision(revision)) => Some(Compare {
-                key: text(&compare.key),
-                is: CompareCondition::ModRevision(revision),
-            }),
-            _ => None,
-        });
-    let steps = |list: &[pb::RequestOp]| -> Option<Vec<Step>> {
-        let steps = list
-            .iter()
-            .map(|operation| match operation.request.as_ref()? {
-                Request::RequestPut(put) => Some(put_step(put)),
-                Request::RequestRange(range) => Some(Step::Get(keys(&range.key, &range.range_end))),
-                Request::RequestDeleteRange(delete) => {
-                    Some(Step::Delete(keys(&delete.key, &delete.range_end)))
-                }
-                Request::RequestTxn(_) => None,
-            });
-        steps.collect()
+    let compares = txn.compare.iter().map(|it| match it.target_union {
+        Some(TargetUnion::ModRevision(revision)) => Some(Compare {
+            key: text(&it.key),
+            is: CompareCondition::ModRevision(revision),
+        }),
+        _ => None,
+    });
+    let step = |operation: &pb::RequestOp| match operation.request.as_ref()? {
+        Request::RequestPut(put) => Some(put_step(put)),
+        Request::RequestRange(range) => Some(Step::Get(keys(&range.key, &range.range_end))),
+        Request::RequestDeleteRange(it) => Some(Step::Delete(keys(&it.key, &it.range_end))),
+        Request::RequestTxn(_) => None,
     };
     Some(Operation {
         client,
         began_ns,
         compares: compares.collect::<Option<_>>()?,
-        success: steps(&txn.success)?,
-        failure: steps(&txn.failure)?,
+        success: txn.success.iter().map(step).collect::<Option<_>>()?,
+        failure: txn.failure.iter().map(step).collect::<Option<_>>()?,
         answer: None,
     })
 }
@@ -382,37 +349,29 @@ pub fn read(client: u64, began_ns: u64, range: &pb::RangeRequest) -> Operation {
 }
 
 /// Completes `operation` with the response to a put, delete or transaction.
-pub fn with_response(operation: Operation, ended_ns: u64, response: &Response) -> Operation {
-    let revision =
-        |header: &Option<pb::ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
-    match response {
-        Response::Put(put) => {
-            operation.with_response(ended_ns, revision(&put.header), vec![StepResult::Put])
-        }
-        Response::DeleteRange(delete) => {
-            let found = vec![StepResult::Deleted(delete.deleted)];
-            operation.with_response(ended_ns, revision(&delete.header), found)
-        }
+pub fn with_response(mut operation: Operation, ended_ns: u64, response: &Response) -> Operation {
+    let result = |part: &pb::ResponseOp| match part.response.as_ref()? {
+        Part::ResponsePut(_) => Some(StepResult::Put),
+        Part::ResponseRange(range) => Some(range_result(range)),
+        Part::ResponseDeleteRange(delete) => Some(StepResult::Deleted(delete.deleted)),
+        Part::ResponseTxn(_) => None,
+    };
+    let (header, succeeded, results) = match response {
+        Response::Put(put) => (put.header, true, vec![StepResult::Put]),
+        Response::DeleteRange(it) => (it.header, true, vec![StepResult::Deleted(it.deleted)]),
         Response::Txn(txn) => {
-            let found = txn.responses.iter().filter_map(|part| {
-                Some(match part.response.as_ref()? {
-                    Part::ResponsePut(_) => StepResult::Put,
-                    Part::ResponseRange(range) => range_result(range),
-                    Part::ResponseDeleteRange(delete) => StepResult::Deleted(delete.deleted),
-                    Part::ResponseTxn(_) => return None,
-                })
-            });
-            let found = found.collect();
-            let mut operation = operation.with_response(ended_ns, revision(&txn.header), found);
-            let completion = operation
-                .answer
-                .as_mut()
-                .expect("the response was set above");
-            completion.succeeded = txn.succeeded;
-            operation
+            let results = txn.responses.iter().filter_map(result);
+            (txn.header, txn.succeeded, results.collect())
         }
-        _ => operation,
-    }
+        _ => return operation,
+    };
+    operation.answer = Some(OperationResponse {
+        ended_ns,
+        revision: header.map_or(0, |header| header.revision),
+        succeeded,
+        results,
+    });
+    operation
 }
 
 /// Completes `operation` with the response to a range request.
@@ -464,10 +423,7 @@ impl Recorder {
     pub fn on_invoke(&mut self, operation: Operation) {
         let client = operation.client;
         let before = self.pending.insert(client, operation);
-        assert!(
-            before.is_none(),
-            "a client has at most one pending operation"
-        );
+        assert!(before.is_none(), "one pending operation per client");
     }
 
     /// Records that the client's pending operation has returned or timed out. `end` attaches the
@@ -489,96 +445,56 @@ impl Recorder {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use prost::Message as _;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
-    use crate::model::Model;
+    use crate::check::fixtures::{self, ledger_of, violated};
+    use crate::history::fixtures::{put, read, read_absent};
     use crate::random::Purpose;
 
     fn ledger() -> Ledger {
-        let mut ledger = Ledger::new(Model::new(1));
-        for (index, value) in [(1, "a"), (2, "b")] {
-            let request = pb::InternalRaftRequest {
-                id: index,
-                put: Some(pb::PutRequest {
-                    key: "k".into(),
-                    value: value.into(),
-                    ..pb::PutRequest::default()
-                }),
-                ..pb::InternalRaftRequest::default()
-            };
-            let payload = Bytes::from(request.encode_to_vec());
-            ledger.push(Entry::normal(1, index, payload));
-        }
-        ledger
+        ledger_of([fixtures::put("k", "a"), fixtures::put("k", "b")])
     }
 
-    fn put(began_ns: u64, value: &str, revision: i64) -> Operation {
-        Operation::put(0, began_ns, "k", value).with_response(
-            began_ns + 5,
-            revision,
-            vec![StepResult::Put],
-        )
+    /// Returns whether the committed log and the black-box checker each accept the history.
+    fn verdicts(operations: &[Operation]) -> (bool, bool) {
+        let history = History(operations.to_vec());
+        let (white_box, black_box) = cross_check(&mut Facts::new(), &ledger(), &history).unwrap();
+        (white_box.is_ok(), black_box)
     }
 
-    fn get(began_ns: u64, value: &str, mod_revision: i64, revision: i64) -> Operation {
-        let kv = KeyValue {
-            key: "k".to_owned(),
-            value: value.to_owned(),
-            mod_revision,
-        };
-        Operation::get(1, began_ns, "k").with_response(
-            began_ns + 5,
-            revision,
-            vec![StepResult::Got(vec![kv])],
-        )
+    /// Returns the puts that [`ledger`] holds, followed by `last`.
+    fn after_puts(last: Operation) -> [Operation; 3] {
+        [put(0, "k", "a", 2), put(10, "k", "b", 3), last]
     }
 
     #[test]
     fn both_checkers_accept_history_that_matches_the_log() {
-        let history = History(vec![put(0, "a", 2), put(10, "b", 3), get(20, "b", 3, 3)]);
-        let mut facts = Facts::new();
-        let (white_box, black_box) = cross_check(&mut facts, &ledger(), &history).unwrap();
-        assert!(white_box.is_ok() && black_box);
+        let history = after_puts(read(20, "k", ("b", 3), 3));
+        assert_eq!(verdicts(&history), (true, true));
     }
 
     #[test]
     fn both_checkers_reject_history_that_contradicts_the_log() {
         for wrong in [
-            get(20, "a", 2, 2),
-            get(20, "a", 2, 3),
-            get(20, "c", 3, 3),
-            put(20, "b", 3),
+            read(20, "k", ("a", 2), 2),
+            read(20, "k", ("a", 2), 3),
+            read(20, "k", ("c", 3), 3),
+            put(20, "k", "b", 3),
         ] {
-            let history = History(vec![put(0, "a", 2), put(10, "b", 3), wrong]);
-            let (white_box, black_box) =
-                cross_check(&mut Facts::new(), &ledger(), &history).unwrap();
-            assert!(white_box.is_err() && !black_box, "{history:?}");
+            let history = after_puts(wrong);
+            assert_eq!(verdicts(&history), (false, false), "{history:?}");
         }
     }
 
     #[test]
     fn indeterminate_write_is_ordered_after_completed_operations() {
-        let mut earlier = get(20, "a", 2, 2);
-        let history = |earlier: &Operation| {
-            let late = Operation::put(0, 30, "k", "b");
-            History(vec![
-                put(0, "a", 2),
-                earlier.clone(),
-                late,
-                get(40, "b", 3, 3),
-            ])
+        let verdicts_with = |earlier| {
+            let (late, last) = (Operation::put(0, 30, "k", "b"), read(40, "k", ("b", 3), 3));
+            verdicts(&[put(0, "k", "a", 2), earlier, late, last])
         };
-        let fits = cross_check(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
-        assert!(fits.0.is_ok() && fits.1);
+        assert_eq!(verdicts_with(read(20, "k", ("a", 2), 2)), (true, true));
         // A read of another key returned revision 3 before the write at that revision had started.
-        earlier =
-            Operation::get(1, 20, "other").with_response(25, 3, vec![StepResult::Got(Vec::new())]);
-        let (white_box, black_box) =
-            cross_check(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
-        assert!(white_box.is_err() && !black_box);
+        assert_eq!(verdicts_with(read_absent(20, "other", 3)), (false, false));
     }
 
     #[test]
@@ -592,24 +508,23 @@ mod tests {
         let mut verdict =
             |white_box, black_box| compare_verdicts(&mut facts, 1, &white_box, &black_box);
         let wrong = verdict(Ok(()), Err(rejected.clone()));
-        assert_eq!(wrong.unwrap_err().property, "linearizable.history");
+        assert_eq!(violated(wrong), "linearizable.history");
         let gave_up = verdict(Ok(()), Err(HistoryError::GaveUp { operation: 0 }));
-        assert_eq!(gave_up.unwrap_err().property, "linearizable.history");
-        let one_sided = "the log is another one".to_owned();
+        assert_eq!(violated(gave_up), "linearizable.history");
+        let one_sided = "contradicts the log".to_owned();
         verdict(Err(one_sided.clone()), Ok(CheckStats::default())).unwrap();
         verdict(Err(one_sided), Err(rejected)).unwrap();
     }
 
     #[test]
     fn both_checkers_reject_write_that_no_client_made() {
-        let history = History(vec![put(0, "a", 2), get(20, "b", 3, 3)]);
-        let (white_box, black_box) = cross_check(&mut Facts::new(), &ledger(), &history).unwrap();
-        assert!(white_box.is_err() && !black_box);
+        let history = [put(0, "k", "a", 2), read(20, "k", ("b", 3), 3)];
+        assert_eq!(verdicts(&history), (false, false));
     }
 
     #[test]
     fn most_tampered_responses_are_rejected() {
-        let history = History(vec![put(0, "a", 2), put(10, "b", 3), get(20, "b", 3, 3)]);
+        let history = History(after_puts(read(20, "k", ("b", 3), 3)).into());
         let seen = (0..100).filter(|seed| {
             let stream = &mut Stream::new(*seed, Purpose::Audit, 1);
             let tampered = check(&mut Facts::new(), &ledger(), &history, stream);

@@ -43,25 +43,20 @@ pub fn check_proposed(
     }
     let pending = (applied + 1..entry.index).find(|&it| log.entry(it).is_some_and(is_conf_change));
     let is_single = entry.kind() == Ok(EntryType::EntryConfChange);
-    facts.expect(
-        "members.intersection",
-        pending.is_none() && is_single,
-        || {
-            let index = entry.index;
-            match pending {
-                Some(pending) => format!(
-                    "{} proposed a second membership change at index {index} before it applied \
-                     the change at index {pending} (it had applied up to {applied})",
-                    show::member(leader)
-                ),
-                None => format!(
-                    "{} proposed a joint membership change at index {index}, but members must \
-                     change one at a time",
-                    show::member(leader)
-                ),
-            }
-        },
-    )
+    let is_safe = pending.is_none() && is_single;
+    facts.expect("members.intersection", is_safe, || {
+        let (leader, index) = (show::member(leader), entry.index);
+        match pending {
+            Some(pending) => format!(
+                "{leader} proposed a second membership change at index {index} before it applied \
+                 the change at index {pending} (it had applied up to {applied})"
+            ),
+            None => format!(
+                "{leader} proposed a joint membership change at index {index}, but members must \
+                 change one at a time"
+            ),
+        }
+    })
 }
 
 fn is_conf_change(entry: &Entry) -> bool {
@@ -70,9 +65,9 @@ fn is_conf_change(entry: &Entry) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_non_overlapping_quorums() {
@@ -85,36 +80,23 @@ mod tests {
             check_step(&mut Facts::new(), 9, &before, &after).is_ok()
         };
         assert!(check(&[1, 2, 3], &[1, 2, 3, 4]) && check(&[1, 2], &[1]));
-        assert!(
-            !check(&[1, 2, 3], &[1, 2, 3, 4, 5]),
-            "adds two voters at once"
-        );
-        assert!(
-            !check(&[1, 2, 3], &[1, 2, 4]),
-            "replaces a voter in one step"
-        );
+        assert!(!check(&[1, 2, 3], &[1, 2, 3, 4, 5]), "adds two voters");
+        assert!(!check(&[1, 2, 3], &[1, 2, 4]), "replaces a voter");
     }
 
     #[test]
     fn detects_change_proposed_while_another_is_pending() {
-        let change = |index| Entry {
-            index,
-            term: 1,
-            r#type: Some(EntryType::EntryConfChange as i32),
-            data: None,
-        };
+        let change = |index| Entry::conf_change(1, index, &Default::default());
         let mut log = ShadowLog::default();
-        let entries = [change(1), Entry::normal(1, 2, Bytes::new()), change(3)];
+        let entries = [change(1), Entry::normal(1, 2, "".into()), change(3)];
         assert!(log.append(&entries));
         let check = |applied, entry: &Entry| {
-            check_proposed(&mut Facts::new(), MemberId(1), &log, applied, entry).is_ok()
+            check_proposed(&mut Facts::new(), A, &log, applied, entry).is_ok()
         };
         assert!(check(1, &entries[2]) && check(0, &entries[1]));
         assert!(!check(0, &entries[2]));
-        let joint = Entry {
-            r#type: Some(EntryType::EntryConfChangeV2 as i32),
-            ..change(3)
-        };
+        let mut joint = change(3);
+        joint.r#type = Some(EntryType::EntryConfChangeV2 as i32);
         assert!(!check(2, &joint), "joint change");
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::boundary::Response;
 use quorate_core::mvcc::View;
 use quorate_core::types::MemberId;
-use quorate_proto::{decode, etcdserverpb as pb};
+use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
 use super::state::everything;
@@ -131,8 +131,8 @@ impl Leases {
     ) -> Result<(), Violation> {
         while let Some(committed) = ledger.get(self.processed_index + 1) {
             self.processed_index += 1;
-            match &committed.applied {
-                Some((_, Ok(Response::LeaseGrant(granted)))) => {
+            match committed.response() {
+                Some(Response::LeaseGrant(granted)) => {
                     let tracked = TrackedLease {
                         ttl: granted.ttl,
                         extended_ns: now_ns,
@@ -140,16 +140,13 @@ impl Leases {
                     };
                     self.leases.insert(granted.id, tracked);
                 }
-                Some((_, Ok(Response::LeaseRevoke(_)))) => {
-                    let lease = committed
-                        .revoked()
-                        .expect("a revoke response comes from a revoke request");
+                Some(Response::LeaseRevoke(_)) => {
+                    let lease = committed.revoked().expect("the entry revokes a lease");
                     self.ended_at.insert(self.processed_index, lease);
                     self.on_end(facts, now_ns, lease)?;
                 }
-                Some((_, Ok(Response::Done))) => {
-                    let request = decode::<pb::InternalRaftRequest>(committed.entry.payload());
-                    let request = request.expect("an applied entry holds a request");
+                Some(Response::Done) => {
+                    let request = committed.request();
                     let is_allowed = self.has_checkpoints || request.lease_checkpoint.is_none();
                     facts.expect("lease.noted", is_allowed, || {
                         format!(
@@ -189,21 +186,15 @@ impl Leases {
         let Some(election_ns) = self.stable_election_ns else {
             return Ok(());
         };
-        let first = self
-            .elected_ns
-            .partition_point(|at| *at < tracked.extended_ns);
-        let since = &self.elected_ns[first..];
+        let is_earlier = |at_ns: &u64| *at_ns < tracked.extended_ns;
+        let since = &self.elected_ns[self.elected_ns.partition_point(is_earlier)..];
         // Each leader change loses only the time since that leader's last checkpoint. The first
         // leader may not have written a checkpoint yet.
         let uncheckpointed = since.windows(2).map(|terms| {
             let tenure_ns = (terms[1] - terms[0]).saturating_sub(EXPIRY_DELAY_NS_MAX);
             tenure_ns % CHECKPOINT_INTERVAL_NS
         });
-        let first_ns = if since.is_empty() {
-            0
-        } else {
-            CHECKPOINT_INTERVAL_NS
-        };
+        let first_ns = since.first().map_or(0, |_| CHECKPOINT_INTERVAL_NS);
         let changes_ns = since.len() as u64 * 2 * (election_ns + EXPIRY_DELAY_NS_MAX);
         let ttl_ns = true_duration_ns(tracked.ttl, RATE_MIN) + EXPIRY_DELAY_NS_MAX;
         let deadline_ns =
@@ -231,20 +222,17 @@ impl Leases {
         let deadline_ns =
             tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
         let is_promised = tracked.acknowledged_from_ns > 0;
-        facts.expect(
-            "lease.never-early",
-            !is_promised || ended_ns >= deadline_ns,
-            || {
-                format!(
-                    "lease {lease} expired at {}, but its TTL of {} s from the grant or renewal \
-                     at {} lasts until {} even on the fastest clock",
-                    show::time(ended_ns),
-                    tracked.ttl,
-                    show::time(tracked.acknowledged_from_ns),
-                    show::time(deadline_ns)
-                )
-            },
-        )
+        let has_lasted = !is_promised || ended_ns >= deadline_ns;
+        facts.expect("lease.never-early", has_lasted, || {
+            format!(
+                "lease {lease} expired at {}, but its TTL of {} s from the grant or renewal \
+                 at {} lasts until {} even on the fastest clock",
+                show::time(ended_ns),
+                tracked.ttl,
+                show::time(tracked.acknowledged_from_ns),
+                show::time(deadline_ns)
+            )
+        })
     }
 
     /// Checks and records an acknowledged grant.
@@ -255,10 +243,7 @@ impl Leases {
     /// Checks and records an acknowledged renewal. The lease must have existed when the request
     /// arrived.
     pub fn on_renewed(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
-        let ended_ns = self
-            .leases
-            .get(&promise.lease)
-            .and_then(|tracked| tracked.ended_ns);
+        let ended_ns = self.leases.get(&promise.lease).and_then(|it| it.ended_ns);
         let is_alive = ended_ns.is_none_or(|ended_ns| promise.came_ns <= ended_ns);
         facts.expect("lease.renewal", is_alive, || {
             format!(
@@ -273,11 +258,7 @@ impl Leases {
     }
 
     fn on_promise(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
-        let Promise {
-            lease,
-            ttl,
-            came_ns: arrived_ns,
-        } = promise;
+        let (lease, ttl, arrived_ns) = (promise.lease, promise.ttl, promise.came_ns);
         let tracked = self.leases.get_mut(&lease);
         facts.expect("lease.renewal", tracked.is_some(), || {
             format!(
@@ -364,12 +345,7 @@ impl Leases {
         view: &View,
     ) -> Result<(), Violation> {
         for (index, lease) in self.ended_at.range(before + 1..=applied) {
-            let (after, _) = ledger
-                .revisions_at(*index)
-                .expect("the revocation is committed");
-            let (earlier, _) = ledger
-                .revisions_at(*index - 1)
-                .expect("the entry before the revocation is committed");
+            let (earlier, after) = (ledger.at(index - 1).revision, ledger.at(*index).revision);
             let at = |revision| {
                 let request = pb::RangeRequest {
                     revision,
@@ -405,50 +381,10 @@ fn true_duration_ns(seconds: i64, rate: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use prost::Message as _;
     use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
-    use crate::model::Model;
-
-    fn push(ledger: &mut Ledger, fill: impl FnOnce(&mut pb::InternalRaftRequest)) {
-        let index = ledger.last() + 1;
-        let mut request = pb::InternalRaftRequest {
-            id: index,
-            ..pb::InternalRaftRequest::default()
-        };
-        fill(&mut request);
-        ledger.push(Entry::normal(
-            1,
-            index,
-            Bytes::from(request.encode_to_vec()),
-        ));
-    }
-
-    fn grant(ledger: &mut Ledger, id: i64) {
-        push(ledger, |request| {
-            request.lease_grant = Some(pb::LeaseGrantRequest { id, ttl: 2 });
-        });
-    }
-
-    fn revoke(ledger: &mut Ledger, id: i64) {
-        push(ledger, |request| {
-            request.lease_revoke = Some(pb::LeaseRevokeRequest { id });
-        });
-    }
-
-    fn put(ledger: &mut Ledger, key: &'static str, lease: i64) {
-        push(ledger, |request| {
-            request.put = Some(pb::PutRequest {
-                key: key.into(),
-                lease,
-                ..pb::PutRequest::default()
-            });
-        });
-    }
+    use crate::check::fixtures::*;
 
     fn promise(arrived_ns: u64) -> Promise {
         Promise {
@@ -460,9 +396,8 @@ mod tests {
 
     /// Returns a checker in which lease 7 was granted at 1 s and renewed at 2 s.
     fn renewed() -> (Leases, Ledger, Facts) {
-        let (mut ledger, mut leases) = (Ledger::new(Model::new(1)), Leases::default());
+        let (ledger, mut leases) = (ledger_of([grant(7, 2)]), Leases::default());
         let mut facts = Facts::new();
-        grant(&mut ledger, 7);
         leases.follow(&mut facts, SECOND, &ledger).unwrap();
         leases.on_granted(&mut facts, promise(SECOND)).unwrap();
         leases.on_renewal_requested(2 * SECOND, 7);
@@ -480,7 +415,7 @@ mod tests {
         ] {
             let (mut leases, mut ledger, mut facts) = renewed();
             leases.on_rate(rate);
-            revoke(&mut ledger, 7);
+            commit(&mut ledger, revoke(7));
             let result = leases.follow(&mut facts, at_ns, &ledger);
             assert_eq!(result.is_ok(), holds, "{at_ns} {rate}");
         }
@@ -490,18 +425,13 @@ mod tests {
     fn detects_ttl_reset_by_each_leader_despite_checkpoints() {
         const MINUTE: u64 = 60 * SECOND;
         let ended = |at_ns| {
-            let (mut ledger, mut leases) = (
-                Ledger::new(Model::new(1)),
-                Leases::with_checkpoints(Some(SECOND)),
-            );
-            push(&mut ledger, |request| {
-                request.lease_grant = Some(pb::LeaseGrantRequest { id: 7, ttl: 1800 });
-            });
+            let mut ledger = ledger_of([grant(7, 1800)]);
+            let mut leases = Leases::with_checkpoints(Some(SECOND));
             leases.follow(&mut Facts::new(), SECOND, &ledger).unwrap();
             for at in [6, 12, 18, 24] {
                 leases.on_leader(at * MINUTE);
             }
-            revoke(&mut ledger, 7);
+            commit(&mut ledger, revoke(7));
             leases.follow(&mut Facts::new(), at_ns, &ledger).is_ok()
         };
         // Three leaders each lose the minute since their last lease checkpoint.
@@ -512,25 +442,25 @@ mod tests {
     fn client_may_revoke_before_ttl() {
         let (mut leases, mut ledger, mut facts) = renewed();
         leases.on_revoke_requested(7);
-        revoke(&mut ledger, 7);
+        commit(&mut ledger, revoke(7));
         leases.follow(&mut facts, 2 * SECOND, &ledger).unwrap();
     }
 
     #[test]
     fn detects_renewal_acknowledged_after_expiry() {
         let (mut leases, mut ledger, mut facts) = renewed();
-        revoke(&mut ledger, 7);
+        commit(&mut ledger, revoke(7));
         leases.follow(&mut facts, 5 * SECOND, &ledger).unwrap();
         let late = leases.on_renewed(&mut facts, promise(5 * SECOND + 1));
-        assert_eq!(late.unwrap_err().property, "lease.renewal");
+        assert_eq!(violated(late), "lease.renewal");
         let concurrent = leases.on_renewed(&mut facts, promise(4 * SECOND));
-        assert_eq!(concurrent.unwrap_err().property, "lease.never-early");
+        assert_eq!(violated(concurrent), "lease.never-early");
         let unknown = Promise {
             lease: 8,
             ..promise(1)
         };
         let unknown = leases.on_renewed(&mut facts, unknown);
-        assert_eq!(unknown.unwrap_err().property, "lease.renewal");
+        assert_eq!(violated(unknown), "lease.renewal");
     }
 
     #[test]
@@ -538,16 +468,16 @@ mod tests {
         let (leases, _, mut facts) = renewed();
         let mut check = |now_ns| leases.check_all_expire(&mut facts, now_ns, 0, SECOND);
         assert_eq!(check(5 * SECOND), Ok(false));
-        assert_eq!(check(60 * SECOND).unwrap_err().property, "lease.ends");
+        assert_eq!(violated(check(60 * SECOND)), "lease.ends");
     }
 
     #[test]
     fn detects_revocation_that_deletes_too_few_or_too_many_keys() {
         let (mut leases, mut ledger, mut facts) = renewed();
         for (key, lease) in [("a", 7), ("b", 7), ("c", 0)] {
-            put(&mut ledger, key, lease);
+            commit(&mut ledger, put_with_lease(key, "", lease));
         }
-        revoke(&mut ledger, 7);
+        commit(&mut ledger, revoke(7));
         leases.follow(&mut facts, 9 * SECOND, &ledger).unwrap();
         for (deleted, holds) in [
             (&["a", "b"][..], true),
@@ -556,17 +486,10 @@ mod tests {
         ] {
             let mut store = Store::new();
             for (key, lease) in [("a", 7), ("b", 7), ("c", 0)] {
-                let mut write = store.begin();
-                write.put(key.as_bytes(), b"", LeaseId(lease));
-                write.end();
+                store_put(&mut store, key, "", lease);
             }
-            let mut write = store.begin();
-            for key in deleted {
-                write.delete_range(key.as_bytes(), b"", |_, _| {});
-            }
-            write.end();
-            let (view, member) = (store.view(), MemberId(1));
-            let checked = leases.check_keys(&mut facts, &ledger, member, (0, 5), &view);
+            store_delete(&mut store, deleted);
+            let checked = leases.check_keys(&mut facts, &ledger, A, (0, 5), &store.view());
             assert_eq!(checked.is_ok(), holds, "{deleted:?}");
         }
     }

@@ -25,10 +25,10 @@ pub fn check_listed(
 ) -> Result<(), Violation> {
     let (mut granted, mut revoked) = (BTreeSet::new(), BTreeSet::new());
     for index in floor + 1..=ledger.last() {
-        let committed = ledger.get(index).expect("the index is committed");
-        match &committed.applied {
-            Some((_, Ok(Response::LeaseGrant(new)))) => _ = granted.insert(new.id),
-            Some((_, Ok(Response::LeaseRevoke(_)))) => revoked.extend(committed.revoked()),
+        let committed = ledger.at(index);
+        match committed.response() {
+            Some(Response::LeaseGrant(new)) => _ = granted.insert(new.id),
+            Some(Response::LeaseRevoke(_)) => revoked.extend(committed.revoked()),
             _ => {}
         }
     }
@@ -36,26 +36,16 @@ pub fn check_listed(
     let is_queried = |id: &&i64| queried_id.is_none_or(|queried_id| queried_id == **id);
     let is_missing = |id: &i64| !granted.contains(id) && !reported.contains(id);
     let missing = existing.iter().filter(is_queried).find(|id| is_missing(id));
-    let phantom = reported
-        .iter()
-        .find(|id| !existing.contains(id) && !revoked.contains(id));
-    facts.expect(
-        "lease.known",
-        missing.is_none() && phantom.is_none(),
-        || match (missing, phantom) {
-            (Some(lease), _) => format!(
-                "{} did not report lease {lease}, which existed when the request arrived at \
-                 commit index {floor}",
-                show::member(member)
-            ),
-            (None, phantom) => format!(
-                "{} reported lease {}, which did not exist when the request arrived at commit \
-                 index {floor}",
-                show::member(member),
-                phantom.unwrap_or(&0)
-            ),
-        },
-    )
+    let is_phantom = |id: &&i64| !existing.contains(id) && !revoked.contains(id);
+    let wrong = missing.or(reported.iter().find(is_phantom));
+    facts.expect("lease.known", wrong.is_none(), || {
+        let (member, lease) = (show::member(member), wrong.unwrap_or(&0));
+        let problem = match missing {
+            Some(_) => format!("did not report lease {lease}, which existed"),
+            None => format!("reported lease {lease}, which did not exist"),
+        };
+        format!("{member} {problem} when the request arrived at commit index {floor}")
+    })
 }
 
 /// Checks that the keys in a `LeaseTimeToLive` response are exactly the keys attached to the lease
@@ -115,34 +105,10 @@ pub fn check_remaining_ttl(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use prost::Message as _;
     use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
-    use crate::model::Model;
-
-    /// Returns a ledger in which entries 1 and 2 grant leases 7 and 8, and entry 3 revokes lease 7.
-    fn ledger() -> Ledger {
-        let mut ledger = Ledger::new(Model::new(1));
-        let grant = |id| pb::InternalRaftRequest {
-            id: 100,
-            lease_grant: Some(pb::LeaseGrantRequest { id, ttl: 2 }),
-            ..pb::InternalRaftRequest::default()
-        };
-        let revoke = pb::InternalRaftRequest {
-            id: 101,
-            lease_revoke: Some(pb::LeaseRevokeRequest { id: 7 }),
-            ..pb::InternalRaftRequest::default()
-        };
-        for (index, request) in (1..).zip([grant(7), grant(8), revoke]) {
-            let payload = Bytes::from(request.encode_to_vec());
-            ledger.push(Entry::normal(1, index, payload));
-        }
-        ledger
-    }
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_impossible_remaining_ttl() {
@@ -152,14 +118,7 @@ mod tests {
                 granted_ttl: 5,
                 ..pb::LeaseTimeToLiveResponse::default()
             };
-            check_remaining_ttl(
-                &mut Facts::new(),
-                MemberId(1),
-                &response,
-                granted,
-                3_000_000_000,
-            )
-            .is_ok()
+            check_remaining_ttl(&mut Facts::new(), A, &response, granted, 3_000_000_000).is_ok()
         };
         let check = |ttl| check_granted(ttl, Some(5));
         assert!(check_granted(5, None) && !check_granted(5, Some(4)));
@@ -170,33 +129,24 @@ mod tests {
     #[test]
     fn detects_wrong_attached_keys() {
         let mut store = Store::new();
-        let mut write = store.begin();
-        write.put(b"k", b"", LeaseId(7));
-        write.end();
+        store_put(&mut store, "k", "", 7);
         let check = |keys: &[&'static str]| {
             let response = pb::LeaseTimeToLiveResponse {
                 id: 7,
                 keys: keys.iter().map(|key| (*key).into()).collect(),
                 ..pb::LeaseTimeToLiveResponse::default()
             };
-            check_attached(&mut Facts::new(), MemberId(1), &response, &store.view()).is_ok()
+            check_attached(&mut Facts::new(), A, &response, &store.view()).is_ok()
         };
         assert!(check(&["k"]) && !check(&[]) && !check(&["k", "l"]));
     }
 
     #[test]
     fn detects_missing_and_revoked_leases() {
-        let (ledger, mut facts) = (ledger(), Facts::new());
+        let ledger = ledger_of([grant(7, 2), grant(8, 2), revoke(7)]);
+        let mut facts = Facts::new();
         let mut check = |floor, queried_id, response: &[i64]| {
-            check_listed(
-                &mut facts,
-                &ledger,
-                MemberId(1),
-                floor,
-                queried_id,
-                response,
-            )
-            .is_ok()
+            check_listed(&mut facts, &ledger, A, floor, queried_id, response).is_ok()
         };
         assert!(check(3, None, &[8]));
         assert!(!check(3, None, &[]), "lease 8 is missing");

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::boundary::Response;
 use quorate_proto::raftpb::Entry;
 use quorate_proto::{decode, etcdserverpb as pb};
 
@@ -26,6 +27,16 @@ impl Committed {
     pub fn revoked(&self) -> Option<i64> {
         let request = decode::<pb::InternalRaftRequest>(self.entry.payload()).ok()?;
         request.lease_revoke.map(|revoke| revoke.id)
+    }
+
+    /// Returns the model's response, or `None` if the entry holds no request or the request failed.
+    pub(super) fn response(&self) -> Option<&Response> {
+        self.applied.as_ref()?.1.as_ref().ok()
+    }
+
+    /// Returns the request of an entry that holds one.
+    pub(super) fn request(&self) -> pb::InternalRaftRequest {
+        decode(self.entry.payload()).expect("an applied entry holds a request")
     }
 }
 
@@ -58,6 +69,11 @@ impl Ledger {
     pub fn get(&self, index: u64) -> Option<&Committed> {
         self.committed
             .get(usize::try_from(index.checked_sub(1)?).ok()?)
+    }
+
+    /// Returns the entry at `index`, which must be committed.
+    pub(super) fn at(&self, index: u64) -> &Committed {
+        self.get(index).expect("the index is committed")
     }
 
     /// Returns the model after the last committed entry. The model can also be read at every

@@ -40,12 +40,7 @@ pub fn on_write(
         return Ok(());
     }
     let indexes = ledger.indexes_of(id);
-    let applied = |index: &u64| {
-        let committed = ledger
-            .get(*index)
-            .expect("indexes_of returns committed indexes");
-        committed.applied.as_ref().map(|(_, applied)| applied)
-    };
+    let applied = |index: &u64| ledger.at(*index).applied.as_ref().map(|(_, result)| result);
     // After a clock moves backward, a reused ID can also match older entries, so skip those.
     let fits = |index: &u64| *index > floor && applied(index) == Some(result);
     facts.expect("linearizable.write", indexes.iter().any(fits), || {
@@ -183,45 +178,40 @@ pub fn on_observed_read(
 /// have no such flag.
 pub fn may_be_stale(txn: &pb::TxnRequest) -> bool {
     let operations = || txn.success.iter().chain(&txn.failure);
-    let is_serializable_range = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
+    let is_serializable_range = |operation: &pb::RequestOp| match &operation.request {
+        Some(Request::RequestRange(range)) => range.serializable,
+        _ => false,
+    };
     operations().next().is_some() && operations().all(is_serializable_range)
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use prost::Message as _;
-    use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-    use quorate_proto::raftpb::Entry;
+    use quorate_proto::etcdserverpb::compare::CompareResult;
 
     use super::*;
+    use crate::check::fixtures::*;
     use crate::check::state::everything;
-    use crate::model::Model;
 
     /// Returns a ledger with one put, which has request ID 9 and index 1.
     fn ledger() -> Ledger {
-        let mut ledger = Ledger::new(Model::new(1));
-        let put = pb::PutRequest {
-            key: "k".into(),
-            value: "v".into(),
-            ..pb::PutRequest::default()
+        ledger_of([with_id(9, put("k", "v"))])
+    }
+
+    /// Returns whether a linearizable read at `revision` is accepted if it must reflect `floor`.
+    fn accepts(reading: Reading<'_>, revision: i64, floor: i64) -> bool {
+        let read = ObservedRead {
+            reading,
+            revision,
+            compacted: -1,
         };
-        let request = pb::InternalRaftRequest {
-            id: 9,
-            put: Some(put),
-            ..pb::InternalRaftRequest::default()
-        };
-        ledger.push(Entry::normal(1, 1, Bytes::from(request.encode_to_vec())));
-        ledger
+        let facts = &mut Facts::new();
+        on_observed_read(facts, "linearizable.read", &ledger(), &read, floor).is_ok()
     }
 
     fn put_response(revision: i64) -> Result<Response, RequestError> {
-        let header = pb::ResponseHeader {
-            revision,
-            ..pb::ResponseHeader::default()
-        };
         Ok(Response::Put(pb::PutResponse {
-            header: Some(header),
+            header: Some(crate::model::header(revision)),
             prev_kv: None,
         }))
     }
@@ -238,24 +228,17 @@ mod tests {
             (9, 0, Err(RequestError::LeaseNotFound)),
         ] {
             let checked = on_write(&mut facts, &ledger, id, floor, &result);
-            assert_eq!(checked.unwrap_err().property, "linearizable.write");
+            assert_eq!(violated(checked), "linearizable.write");
         }
     }
 
     #[test]
     fn detects_stale_uncommitted_and_wrong_reads() {
-        let (ledger, mut facts) = (ledger(), Facts::new());
-        let request = everything();
+        let (ledger, request) = (ledger(), everything());
         let old = ledger.model().range(&request, 1, -1);
         let new = ledger.model().range(&request, 2, -1);
-        let mut check = |result, revision, floor| {
-            let read = ObservedRead {
-                reading: Reading::Range(&request, result),
-                revision,
-                compacted: -1,
-            };
-            on_observed_read(&mut facts, "linearizable.read", &ledger, &read, floor).is_ok()
-        };
+        let check =
+            |result, revision, floor| accepts(Reading::Range(&request, result), revision, floor);
         assert!(check(&new, 2, 2));
         assert!(check(&old, 1, 1));
         assert!(!check(&old, 1, 2), "stale");
@@ -265,30 +248,14 @@ mod tests {
 
     #[test]
     fn compare_only_transaction_is_a_linearizable_read() {
-        let (ledger, mut facts) = (ledger(), Facts::new());
-        let key_exists = pb::Compare {
-            result: CompareResult::Greater as i32,
-            target: CompareTarget::Version as i32,
-            key: "k".into(),
-            target_union: Some(TargetUnion::Version(0)),
-            ..pb::Compare::default()
-        };
-        let request = pb::TxnRequest {
-            compare: vec![key_exists],
-            ..pb::TxnRequest::default()
-        };
+        let key_exists = version_is("k", CompareResult::Greater, 0);
+        let (ledger, request) = (ledger(), txn(&[key_exists], &[], &[]).txn.unwrap());
         assert!(!may_be_stale(&request));
         let old = ledger.model().read_txn(&request, 1, -1);
         let new = ledger.model().read_txn(&request, 2, -1);
         assert!(!old.as_ref().unwrap().succeeded && new.as_ref().unwrap().succeeded);
-        let mut check = |result, revision, floor| {
-            let read = ObservedRead {
-                reading: Reading::Txn(&request, result),
-                revision,
-                compacted: -1,
-            };
-            on_observed_read(&mut facts, "linearizable.read", &ledger, &read, floor).is_ok()
-        };
+        let check =
+            |result, revision, floor| accepts(Reading::Txn(&request, result), revision, floor);
         assert!(check(&new, 2, 2));
         assert!(!check(&old, 1, 2), "stale");
         assert!(!check(&old, 2, 2), "wrong data for the revision");

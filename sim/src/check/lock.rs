@@ -104,49 +104,21 @@ impl Locks {
 }
 
 fn show_acquisition(client: u64, acquisition: &LockAcquisition) -> String {
-    let (prefix, key) = (
-        show::quoted(&acquisition.prefix),
-        show::quoted(&acquisition.key),
-    );
-    format!(
-        "client {client} acquired {prefix} with key {key} at revision {}",
-        acquisition.revision
-    )
+    let [prefix, key] = [&acquisition.prefix, &acquisition.key].map(|it| show::quoted(it));
+    let revision = acquisition.revision;
+    format!("client {client} acquired {prefix} with key {key} at revision {revision}")
 }
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-    use quorate_proto::etcdserverpb as pb;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
-    use crate::model::Model;
+    use crate::check::fixtures::*;
 
     /// Returns a ledger that puts `lock/a` at revision 2, puts `lock/b` at 3, and deletes `lock/a`
     /// at 4.
     fn ledger() -> Ledger {
-        let mut ledger = Ledger::new(Model::new(1));
-        let put = |key: &'static str| pb::InternalRaftRequest {
-            put: Some(pb::PutRequest {
-                key: key.into(),
-                ..pb::PutRequest::default()
-            }),
-            ..pb::InternalRaftRequest::default()
-        };
-        let delete = pb::InternalRaftRequest {
-            delete_range: Some(pb::DeleteRangeRequest {
-                key: "lock/a".into(),
-                ..pb::DeleteRangeRequest::default()
-            }),
-            ..pb::InternalRaftRequest::default()
-        };
-        for (index, mut request) in (1..).zip([put("lock/a"), put("lock/b"), delete]) {
-            request.id = index;
-            let payload = Bytes::from(request.encode_to_vec());
-            ledger.push(Entry::normal(1, index, payload));
-        }
-        ledger
+        ledger_of([put("lock/a", ""), put("lock/b", ""), delete("lock/a", "")])
     }
 
     fn acquisition(key: &'static str, created: i64, revision: i64) -> LockAcquisition {
@@ -169,10 +141,8 @@ mod tests {
 
     #[test]
     fn accepts_sequential_holders() {
-        assert_eq!(
-            check(&[acquisition("lock/a", 2, 3), acquisition("lock/b", 3, 4)]),
-            Ok(())
-        );
+        let in_order = [acquisition("lock/a", 2, 3), acquisition("lock/b", 3, 4)];
+        assert_eq!(check(&in_order), Ok(()));
     }
 
     #[test]

@@ -65,6 +65,12 @@ impl Members {
     }
 }
 
+/// Returns the membership change in a committed entry, if it holds one.
+pub(super) fn conf_change_of(entry: &Entry) -> Option<ConfChange> {
+    let is_change = entry.kind() == Ok(EntryType::EntryConfChange);
+    is_change.then(|| ConfChange::decode(entry.payload()).expect("the conf change is valid"))
+}
+
 impl fmt::Display for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [voters, learners] =
@@ -76,20 +82,15 @@ impl fmt::Display for Members {
 impl MembershipHistory {
     /// Creates the history of a cluster whose initial members are `voters`.
     pub fn new(voters: &[MemberId]) -> Self {
-        let initial = Members {
-            voters: voters.iter().copied().collect(),
-            ..Members::default()
-        };
+        let initial = Members::new(voters.iter().copied().collect(), BTreeSet::new());
         Self(BTreeMap::from([(0, initial)]))
     }
 
     /// Applies the next committed entry. Returns whether it changed the voters or learners.
     pub fn push(&mut self, entry: &Entry) -> bool {
-        if entry.kind() != Ok(EntryType::EntryConfChange) {
+        let Some(change) = conf_change_of(entry) else {
             return false;
-        }
-        let data = entry.data.clone().unwrap_or_default();
-        let change = ConfChange::decode(data).expect("a committed conf change is decodable");
+        };
         let after = self.last().after_change(&change);
         let changes = after.is_some();
         self.0.extend(after.map(|after| (entry.index, after)));
@@ -103,11 +104,7 @@ impl MembershipHistory {
 
     /// Returns the current membership.
     pub fn last(&self) -> &Members {
-        let (_, last) = self
-            .0
-            .last_key_value()
-            .expect("index 0 holds the initial members");
-        last
+        self.at(u64::MAX)
     }
 
     /// Returns the membership after the entry at `index`.
@@ -133,10 +130,8 @@ impl MembershipHistory {
         if !(1..initial.len()).contains(&applied_count) {
             return self.at(applied).clone();
         }
-        Members {
-            voters: initial.iter().take(applied_count).copied().collect(),
-            ..Members::default()
-        }
+        let voters = initial.iter().take(applied_count).copied();
+        Members::new(voters.collect(), BTreeSet::new())
     }
 
     /// Checks the member list that `member` reports at applied index `applied`.
@@ -162,25 +157,17 @@ impl MembershipHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::fixtures::*;
 
     fn change(index: u64, kind: ConfChangeType, member: u64) -> Entry {
-        let change = ConfChange {
-            r#type: kind as i32,
-            node_id: member,
-            ..ConfChange::default()
-        };
-        Entry {
-            index,
-            term: 1,
-            r#type: Some(EntryType::EntryConfChange as i32),
-            data: Some(change.encode_to_vec().into()),
-        }
+        let change = ConfChange::new(0, kind, member, Default::default());
+        Entry::conf_change(1, index, &change)
     }
 
     #[test]
     fn membership_follows_the_log_and_mismatches_are_detected() {
         use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode};
-        let mut history = MembershipHistory::new(&[1, 2, 3].map(MemberId));
+        let mut history = MembershipHistory::new(&[A, B, C]);
         for entry in [
             change(4, ConfChangeRemoveNode, 3),
             change(5, ConfChangeAddNode, 3),
@@ -201,16 +188,13 @@ mod tests {
         assert_eq!(history.since(5).count(), 3);
         let mut facts = Facts::new();
         let found = history.at(7).clone();
-        history.check(&mut facts, MemberId(1), 7, &found).unwrap();
-        let wrong = history.check(&mut facts, MemberId(1), 8, &found);
-        assert_eq!(wrong.unwrap_err().property, "raft.members");
+        history.check(&mut facts, A, 7, &found).unwrap();
+        let wrong = history.check(&mut facts, A, 8, &found);
+        assert_eq!(violated(wrong), "raft.members");
         assert!(found.have_quorum(|member| member.0 <= 2));
         assert!(!found.have_quorum(|member| member.0 != 2));
 
-        let partial = Members {
-            voters: [1, 2].map(MemberId).into(),
-            ..Members::default()
-        };
+        let partial = Members::new([A, B].into(), BTreeSet::new());
         history.check(&mut facts, MemberId(4), 2, &partial).unwrap();
         assert!(history.check(&mut facts, MemberId(4), 3, &partial).is_err());
         assert!(history.check(&mut facts, MemberId(4), 1, &partial).is_err());

@@ -12,6 +12,8 @@ pub mod contract;
 pub mod convergence;
 pub mod corruption;
 pub mod durability;
+#[cfg(test)]
+mod fixtures;
 pub mod history;
 pub mod intersection;
 #[cfg(feature = "museum")]

@@ -31,14 +31,12 @@ pub fn check_accepted(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_premature_promotion() {
-        let mut facts = Facts::new();
-        let mut check = |leader_index, learner_index| {
-            let (leader, learner) = (MemberId(1), MemberId(2));
-            check_accepted(&mut facts, leader, learner, leader_index, learner_index).is_ok()
-        };
+        let check =
+            |leader, learner| check_accepted(&mut Facts::new(), A, B, leader, learner).is_ok();
         assert!(check(100, 100) && check(100, 90) && check(0, 0));
         assert!(!check(100, 89) && !check(1, 0));
     }

@@ -48,12 +48,9 @@ const fn build_table(factor: u64) -> Option<[u8; SLOTS]> {
 #[inline]
 const fn slot_of(name: &str, factor: u64) -> usize {
     let name = name.as_bytes();
-    let first = name
-        .first_chunk()
-        .expect("a property ID has at least 8 bytes");
-    let last = name
-        .last_chunk()
-        .expect("a property ID has at least 8 bytes");
+    let (Some(first), Some(last)) = (name.first_chunk(), name.last_chunk()) else {
+        panic!("a property ID has at least 8 bytes");
+    };
     let ends = u64::from_le_bytes(*first).wrapping_mul(factor) ^ u64::from_le_bytes(*last);
     let mixed = (ends ^ name.len() as u64).wrapping_mul(factor);
     (mixed >> (u64::BITS - SLOTS.trailing_zeros())) as usize

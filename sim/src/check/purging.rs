@@ -141,11 +141,12 @@ mod tests {
     use quorate_proto::raftpb::ConfState;
 
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_too_many_or_too_few_purged_segments() {
         let check = |before, segment_starts: &[u64]| {
-            check_purged(&mut Facts::new(), MemberId(1), (before, 1), segment_starts).is_ok()
+            check_purged(&mut Facts::new(), A, (before, 1), segment_starts).is_ok()
         };
         assert!(check(9, &[1]) && check(9, &[4, 9]) && check(9, &[4, 20, 30]));
         assert!(!check(9, &[1, 8]) && !check(9, &[0, 4, 12]));
@@ -154,36 +155,25 @@ mod tests {
 
     #[test]
     fn detects_purge_before_checkpoint_exists() {
-        const A: MemberId = MemberId(1);
         let (mut checkpoints, mut facts) = (CheckpointIndexes::default(), Facts::new());
-        let write = |record, purge_before| Write {
-            snapshot: Some(SnapshotRecord {
-                index: Index(record),
-                term: Term(1),
-                conf_state: ConfState::default(),
-            }),
-            purge_before: Some(Index(purge_before)),
-            ..Write::default()
+        let accepts = |checkpoints: &CheckpointIndexes, record, purge_before| {
+            let write = Write {
+                snapshot: Some(SnapshotRecord {
+                    index: Index(record),
+                    term: Term(1),
+                    conf_state: ConfState::default(),
+                }),
+                purge_before: Some(Index(purge_before)),
+                ..Write::default()
+            };
+            checkpoints
+                .check_write(&mut Facts::new(), A, &write)
+                .is_ok()
         };
-        assert!(
-            checkpoints
-                .check_write(&mut facts, A, &write(9, 10))
-                .is_err()
-        );
+        assert!(!accepts(&checkpoints, 9, 10));
         checkpoints.on_checkpoint(A, 9);
-        checkpoints
-            .check_write(&mut facts, A, &write(9, 10))
-            .unwrap();
-        assert!(
-            checkpoints
-                .check_write(&mut facts, A, &write(10, 10))
-                .is_err()
-        );
-        assert!(
-            checkpoints
-                .check_write(&mut facts, A, &write(9, 11))
-                .is_err()
-        );
+        assert!(accepts(&checkpoints, 9, 10));
+        assert!(!accepts(&checkpoints, 10, 10) && !accepts(&checkpoints, 9, 11));
         assert!(checkpoints.check_purge(&mut facts, A, 11).is_err());
         checkpoints.check_applied(&mut facts, A, 9).unwrap();
         assert!(checkpoints.check_applied(&mut facts, A, 8).is_err());

@@ -125,21 +125,7 @@ mod tests {
     use quorate_proto::mvccpb::KeyValue;
 
     use super::*;
-
-    fn put(value: &'static [u8]) -> pb::PutRequest {
-        pb::PutRequest {
-            key: "k".into(),
-            value: value.into(),
-            ..pb::PutRequest::default()
-        }
-    }
-
-    fn request(put: pb::PutRequest) -> pb::InternalRaftRequest {
-        pb::InternalRaftRequest {
-            put: Some(put),
-            ..pb::InternalRaftRequest::default()
-        }
-    }
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_put_accepted_over_quota() {
@@ -150,7 +136,7 @@ mod tests {
                 came_bytes: arrival_bytes,
                 applied_bytes,
             };
-            let result = check_success(&mut facts, MemberId(1), &request(put(b"v")), usage);
+            let result = check_success(&mut facts, A, &put("k", "v"), usage);
             result.map_err(|violation| violation.property)
         };
         // The put costs 258 bytes.
@@ -169,21 +155,16 @@ mod tests {
             came_bytes: 5000,
             applied_bytes: Some(5000),
         };
-        let delete = pb::InternalRaftRequest {
-            delete_range: Some(pb::DeleteRangeRequest::default()),
-            ..pb::InternalRaftRequest::default()
-        };
-        check_success(&mut facts, MemberId(1), &delete, usage).unwrap();
+        check_success(&mut facts, A, &delete("k", ""), usage).unwrap();
         assert!(facts.iter().any(|fact| fact == ("quota.refused", 0)));
     }
 
     #[test]
     fn detects_nospace_error_under_quota() {
         let mut facts = Facts::new();
-        let mut check = |peak_bytes, request| {
-            check_no_space(&mut facts, MemberId(1), request, peak_bytes, 1000).is_ok()
-        };
-        let (write, empty) = (request(put(b"v")), pb::InternalRaftRequest::default());
+        let mut check =
+            |peak_bytes, request| check_no_space(&mut facts, A, request, peak_bytes, 1000).is_ok();
+        let (write, empty) = (put("k", "v"), pb::InternalRaftRequest::default());
         assert!(check(742, &write));
         assert!(!check(741, &write));
         assert!(!check(5000, &empty), "an empty request needs no space");
@@ -198,36 +179,15 @@ mod tests {
         };
         let mut facts = Facts::new();
         let kvs = [kv];
-        check_size(&mut facts, MemberId(1), (108, 100), &kvs).unwrap();
-        assert!(check_size(&mut facts, MemberId(1), (107, 100), &kvs).is_err());
+        check_size(&mut facts, A, (108, 100), &kvs).unwrap();
+        assert!(check_size(&mut facts, A, (107, 100), &kvs).is_err());
     }
 
     #[test]
     fn transaction_costs_its_larger_branch_including_nested_transactions() {
-        let operation = |request| pb::RequestOp {
-            request: Some(request),
-        };
-        let inner = pb::TxnRequest {
-            success: vec![operation(Request::RequestPut(put(b"1234")))],
-            ..pb::TxnRequest::default()
-        };
-        let txn = pb::TxnRequest {
-            success: vec![operation(Request::RequestPut(put(b"")))],
-            failure: vec![
-                operation(Request::RequestTxn(inner)),
-                operation(Request::RequestRange(pb::RangeRequest::default())),
-            ],
-            ..pb::TxnRequest::default()
-        };
-        let txn = pb::InternalRaftRequest {
-            txn: Some(txn),
-            ..pb::InternalRaftRequest::default()
-        };
-        assert_eq!(cost_bytes(&txn), 261);
-        let grant = pb::InternalRaftRequest {
-            lease_grant: Some(pb::LeaseGrantRequest::default()),
-            ..pb::InternalRaftRequest::default()
-        };
-        assert_eq!(cost_bytes(&grant), 64);
+        let inner = txn(&[], &[put("k", "1234")], &[]);
+        let outer = txn(&[], &[put("k", "")], &[inner, range("k", "")]);
+        assert_eq!(cost_bytes(&outer), 261);
+        assert_eq!(cost_bytes(&grant(7, 2)), 64);
     }
 }

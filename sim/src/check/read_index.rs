@@ -76,9 +76,7 @@ impl Confirmations {
         };
         // The membership may have changed in the meantime, so accept a quorum of any past
         // configuration.
-        let is_confirmed = history
-            .since(0)
-            .any(|members| members.have_quorum(confirms));
+        let is_confirmed = history.since(0).any(|it| it.have_quorum(confirms));
         facts.expect("raft.confirmed", is_confirmed, || {
             let how = match self.read_index_senders.contains(&leader) {
                 true => "relied on outdated or too few heartbeat responses",
@@ -125,13 +123,14 @@ pub(crate) fn check_term(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_read_served_by_deposed_leader() {
         let mut facts = Facts::new();
-        check_not_deposed(&mut facts, MemberId(1), 5, 5).unwrap();
-        check_not_deposed(&mut facts, MemberId(1), 6, 5).unwrap();
-        let stale = check_not_deposed(&mut facts, MemberId(1), 4, 5).unwrap_err();
+        check_not_deposed(&mut facts, A, 5, 5).unwrap();
+        check_not_deposed(&mut facts, A, 6, 5).unwrap();
+        let stale = check_not_deposed(&mut facts, A, 4, 5).unwrap_err();
         assert_eq!(stale.property, "raft.confirmed");
     }
 
@@ -149,7 +148,7 @@ mod tests {
         confirmations.on_delivery(&response, 100);
         let check = |confirmations: &Confirmations, term, arrived_ns| {
             let facts = &mut Facts::new();
-            confirmations.check(facts, &history, MemberId(1), term, arrived_ns)
+            confirmations.check(facts, &history, A, term, arrived_ns)
         };
         check(&confirmations, 5, 90).unwrap();
         let early = check(&confirmations, 5, 101).unwrap_err();

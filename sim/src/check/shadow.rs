@@ -114,17 +114,12 @@ impl Shadow {
 
     /// Returns whether a term or vote has been emitted but is not yet durable.
     pub(crate) fn has_pending_hard_state(&self) -> bool {
-        self.pending
-            .iter()
-            .any(|(write, _)| write.hard_state.is_some())
+        self.pending.iter().any(|(it, _)| it.hard_state.is_some())
     }
 
     /// Marks all writes up to and including `number` as durable.
     pub fn written(&mut self, number: WriteNumber) {
-        while let Some((write, restored)) = self
-            .pending
-            .pop_front_if(|(write, _)| write.number <= number)
-        {
+        while let Some((write, restored)) = self.pending.pop_front_if(|it| it.0.number <= number) {
             if let Some(entries) = restored {
                 self.durable.replace(entries);
             }
@@ -135,17 +130,13 @@ impl Shadow {
             }
             let new_term = self.hard_state.term;
             if let Some(first) = write.entries.first().filter(|_| new_term > old_term) {
-                let first = first.index;
                 self.truncations.push(Truncation {
                     old_term,
                     new_term,
-                    first_index: first,
+                    first_index: first.index,
                 });
             }
-            let reached = self
-                .max_index_by_term
-                .entry(self.hard_state.term)
-                .or_default();
+            let reached = self.max_index_by_term.entry(new_term).or_default();
             *reached = self.durable.last().max(*reached);
         }
     }
@@ -183,24 +174,23 @@ impl Shadow {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
+    use crate::check::fixtures::*;
 
-    fn write(number: u64, entries: &[(u64, u64)]) -> Write {
-        let entry = |&(index, term): &(u64, u64)| Entry::normal(term, index, Bytes::new());
-        Write {
-            number: WriteNumber(number),
-            entries: entries.iter().map(entry).collect(),
-            hard_state: None,
-            snapshot: None,
-            must_sync: true,
-            ..Write::default()
+    /// Returns a shadow that has emitted one write for each `(term, entries)`, none of them synced.
+    fn emitted(writes: &[(u64, &[(u64, u64)])]) -> Shadow {
+        let mut shadow = Shadow::default();
+        for (number, (term, entries)) in (1..).zip(writes) {
+            let write = wal_write(number, entries, Some(hard_state(*term, 0)));
+            assert!(shadow.emit(&write, None));
         }
+        shadow
     }
 
     #[test]
     fn durable_log_follows_memory_log_one_write_at_a_time() {
+        let write = |number, entries: &[(u64, u64)]| wal_write(number, entries, None);
         let mut shadow = Shadow::default();
         assert!(shadow.emit(&write(1, &[(1, 1), (2, 1)]), None));
         assert!(shadow.emit(&write(2, &[(2, 2)]), None));
@@ -209,33 +199,17 @@ mod tests {
         assert_eq!(shadow.durable.term(2), Some(1));
         shadow.written(WriteNumber(2));
         assert_eq!(shadow.durable.term(2), Some(2));
-        let restored = vec![Entry::normal(3, 1, Bytes::new())];
+        let restored = entries(&[(1, 3)]);
         assert!(shadow.emit(&write(3, &[(2, 3)]), Some(restored)));
         shadow.written(WriteNumber(3));
-        assert_eq!(
-            (shadow.durable.term(1), shadow.durable.term(2)),
-            (Some(3), Some(3))
-        );
+        assert_eq!([1, 2].map(|it| shadow.durable.term(it)), [Some(3); 2]);
         assert!(!shadow.emit(&write(4, &[(5, 3)]), None), "a gap");
     }
 
     /// Returns a shadow in which one fsync covered three entries of term 1 and then the write
     /// `second` in term 2.
     fn in_one_sync(second: &[(u64, u64)]) -> Shadow {
-        let mut shadow = Shadow::default();
-        for (number, term, entries) in [(1, 1, &[(1, 1), (2, 1), (3, 1)][..]), (2, 2, second)] {
-            let hard_state = Some(HardState {
-                term,
-                ..HardState::default()
-            });
-            assert!(shadow.emit(
-                &Write {
-                    hard_state,
-                    ..write(number, entries)
-                },
-                None
-            ));
-        }
+        let mut shadow = emitted(&[(1, &[(1, 1), (2, 1), (3, 1)]), (2, second)]);
         assert!(!shadow.has_reached(1, 3), "not synced yet");
         shadow.written(WriteNumber(2));
         shadow
@@ -251,28 +225,13 @@ mod tests {
 
     #[test]
     fn entries_truncated_before_being_written_may_be_acknowledged() {
-        let mut shadow = Shadow::default();
-        let write = |number, term, entries: &[(u64, u64)]| Write {
-            hard_state: Some(HardState {
-                term,
-                ..HardState::default()
-            }),
-            ..write(number, entries)
-        };
         // Entries 2..=4 arrived in term 1, and term 3 truncated them before the second write.
-        assert!(shadow.emit(&write(1, 1, &[(1, 1)]), None));
-        assert!(shadow.emit(&write(2, 3, &[(2, 3)]), None));
+        let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(2));
         assert!(shadow.has_reached(1, 4) && shadow.has_reached(2, 3));
-        assert!(
-            !shadow.has_reached(3, 3),
-            "entries acknowledged in the current term must be durable"
-        );
+        assert!(!shadow.has_reached(3, 3), "not durable in the current term");
         // An append that does not itself raise the term does not count as a truncation.
-        let mut shadow = Shadow::default();
-        assert!(shadow.emit(&write(1, 1, &[(1, 1)]), None));
-        assert!(shadow.emit(&write(2, 3, &[]), None));
-        assert!(shadow.emit(&write(3, 3, &[(2, 3)]), None));
+        let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(3));
         assert!(!shadow.has_reached(1, 4), "entry 4 was never written");
     }

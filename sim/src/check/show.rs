@@ -1,9 +1,9 @@
 //! Formats members, keys, responses and differences for violation messages.
 //!
 //! Two other modules read these messages. `evidence` finds related events through member names and
-//! phrases such as `index 7`, `term 2` and `key "a"`. `Failure::way` groups failures by the first
-//! five lowercase words outside brackets, so a message puts variable text after those words, or in
-//! parentheses.
+//! phrases such as `index 7`, `term 2` and `key "a"`. `Failure::signature` groups failures by the
+//! first five lowercase words outside brackets, so a message puts variable text after those words,
+//! or in parentheses.
 
 use std::fmt::{Debug, Display};
 
@@ -12,6 +12,7 @@ use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::raftpb::HardState;
 
 use crate::record::summary;
 
@@ -55,6 +56,14 @@ pub(crate) fn count(count: impl Display, noun: &str) -> String {
 /// A point in simulated time, with the precision of the trace.
 pub(crate) fn time(ns: u64) -> String {
     format!("{}.{:06} s", ns / 1_000_000_000, ns / 1000 % 1_000_000)
+}
+
+/// The term and vote of a hard state.
+pub(crate) fn term_and_vote(&HardState { term, vote, .. }: &HardState) -> String {
+    match vote {
+        0 => format!("term {term} and no vote"),
+        _ => format!("term {term} and a vote for {}", member(MemberId(vote))),
+    }
 }
 
 /// A key or value in quotes, shortened if it is long.
@@ -199,7 +208,7 @@ fn field(line: &str) -> (Option<&str>, &str) {
 fn plain(value: &str) -> String {
     let text = value
         .strip_prefix("b\"")
-        .and_then(|rest| rest.strip_suffix('"'));
+        .and_then(|it| it.strip_suffix('"'));
     match (value, text) {
         (_, Some(text)) => format!("\"{}\"", summary::truncate(text.as_bytes())),
         ("None", _) => "unset".to_owned(),
@@ -223,10 +232,7 @@ mod tests {
 
     fn range(revision: Option<i64>, kvs: &[KeyValue]) -> pb::RangeResponse {
         pb::RangeResponse {
-            header: revision.map(|revision| pb::ResponseHeader {
-                revision,
-                ..pb::ResponseHeader::default()
-            }),
+            header: revision.map(crate::model::header),
             kvs: kvs.to_vec(),
             ..pb::RangeResponse::default()
         }
@@ -234,38 +240,20 @@ mod tests {
 
     #[test]
     fn a_range_difference_names_the_first_wrong_key_or_field() {
-        let (a, b) = (kv("a", "1"), kv("b", "2"));
-        let expected = range(Some(6), &[a.clone(), b.clone()]);
-        for (revision, kvs, text) in [
-            (
-                Some(6),
-                vec![a.clone()],
-                r#"key "b" = "2" (mod revision 4) is missing"#,
-            ),
-            (
-                Some(6),
-                vec![a.clone(), kv("b", "3")],
-                r#"for key "b", value is "3", expected "2""#,
-            ),
-            (
-                Some(6),
-                vec![a.clone(), b.clone(), kv("c", "")],
-                r#"key "c" = "" (mod revision 4) should not exist"#,
-            ),
-            (
-                Some(6),
-                vec![b.clone(), a.clone()],
-                r#"kvs.key is "b", expected "a""#,
-            ),
-            (
-                Some(5),
-                expected.kvs.clone(),
-                "header.revision is 5, expected 6",
-            ),
-            (None, expected.kvs.clone(), "header is unset, expected set"),
-        ] {
-            assert_eq!(range_difference(&range(revision, &kvs), &expected), text);
-        }
+        let (a, b) = (|| kv("a", "1"), || kv("b", "2"));
+        let expected = range(Some(6), &[a(), b()]);
+        let check = |revision, kvs: &[KeyValue], text: &str| {
+            assert_eq!(range_difference(&range(revision, kvs), &expected), text);
+        };
+        let missing = r#"key "b" = "2" (mod revision 4) is missing"#;
+        check(Some(6), &[a()], missing);
+        let changed = r#"for key "b", value is "3", expected "2""#;
+        check(Some(6), &[a(), kv("b", "3")], changed);
+        let extra = r#"key "c" = "" (mod revision 4) should not exist"#;
+        check(Some(6), &[a(), b(), kv("c", "")], extra);
+        check(Some(6), &[b(), a()], r#"kvs.key is "b", expected "a""#);
+        check(Some(5), &[a(), b()], "header.revision is 5, expected 6");
+        check(None, &[a(), b()], "header is unset, expected set");
     }
 
     #[test]

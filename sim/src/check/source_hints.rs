@@ -84,12 +84,21 @@ mod tests {
     use crate::check::PROPERTIES;
 
     #[test]
-    fn every_property_maps_to_existing_paths() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    fn every_property_has_a_hint() {
         for (property, _) in PROPERTIES {
             assert!(!source_paths(property).is_empty(), "{property}");
-            for path in source_paths(property) {
-                assert!(root.join(path).exists(), "{property}: {path}");
+        }
+    }
+
+    #[test]
+    fn every_row_is_used_and_names_existing_paths() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for (prefix, paths) in SOURCE_PATHS {
+            let mut matching = PROPERTIES.iter().filter(|(id, _)| id.starts_with(prefix));
+            let is_used = matching.any(|(id, _)| source_paths(id) == *paths);
+            assert!(is_used, "no property uses the row for {prefix}");
+            for path in *paths {
+                assert!(root.join(path).exists(), "{prefix}: {path} does not exist");
             }
         }
     }

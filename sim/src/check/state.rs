@@ -120,11 +120,8 @@ pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
 pub(super) fn show_row(row: &Row) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     let kind = if row.tombstone { "deletion" } else { "put" };
-    format!(
-        "the {kind} of key {} at revision {}",
-        show::quoted(&kv.key),
-        row.main
-    )
+    let key = show::quoted(&kv.key);
+    format!("the {kind} of key {key} at revision {}", row.main)
 }
 
 /// Names the differing field if a row and a change are puts of the same key, which read alike.
@@ -190,25 +187,22 @@ impl Hashes {
 #[cfg(test)]
 mod tests {
     use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
 
     use super::*;
-    use crate::model::Model;
+    use crate::check::fixtures::*;
 
     #[test]
     fn detects_store_that_diverges_from_the_log() {
-        let ledger = Ledger::new(Model::new(1));
+        let ledger = ledger_of([]);
         let (mut store, mut facts) = (Store::new(), Facts::new());
         let view = store.view();
-        check_revisions(&mut facts, &ledger, MemberId(1), 0, &view).unwrap();
-        check_content(&mut facts, &ledger, MemberId(1), &view).unwrap();
-        let mut write = store.begin();
-        write.put(b"k", b"v", LeaseId(0));
-        write.end();
-        let checked = check_revisions(&mut facts, &ledger, MemberId(1), 0, &view);
-        assert_eq!(checked.unwrap_err().property, "state.revision");
-        let checked = check_content(&mut facts, &ledger, MemberId(1), &view);
-        assert_eq!(checked.unwrap_err().property, "state.content");
+        check_revisions(&mut facts, &ledger, A, 0, &view).unwrap();
+        check_content(&mut facts, &ledger, A, &view).unwrap();
+        store_put(&mut store, "k", "v", 0);
+        let checked = check_revisions(&mut facts, &ledger, A, 0, &view);
+        assert_eq!(violated(checked), "state.revision");
+        let checked = check_content(&mut facts, &ledger, A, &view);
+        assert_eq!(violated(checked), "state.content");
     }
 
     #[test]
@@ -219,16 +213,10 @@ mod tests {
             compact_revision: Revision(compacted),
             hash_revision: Revision(5),
         };
-        hashes
-            .record(&mut facts, MemberId(1), hashed(-1, 7))
-            .unwrap();
-        hashes
-            .record(&mut facts, MemberId(2), hashed(3, 8))
-            .unwrap();
-        hashes
-            .record(&mut facts, MemberId(2), hashed(-1, 7))
-            .unwrap();
-        let differs = hashes.record(&mut facts, MemberId(3), hashed(-1, 8));
-        assert_eq!(differs.unwrap_err().property, "state.content");
+        hashes.record(&mut facts, A, hashed(-1, 7)).unwrap();
+        hashes.record(&mut facts, B, hashed(3, 8)).unwrap();
+        hashes.record(&mut facts, B, hashed(-1, 7)).unwrap();
+        let differs = hashes.record(&mut facts, C, hashed(-1, 8));
+        assert_eq!(violated(differs), "state.content");
     }
 }

@@ -27,38 +27,31 @@ pub struct Voter {
 pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
     let count = |holds: fn(&Voter) -> bool| voters.iter().filter(|voter| holds(voter)).count();
     let (started, connected) = (count(|it| it.has_started), count(|it| it.is_connected));
-    let reject_if = |lacks_quorum: bool, error| lacks_quorum.then_some(error);
     let quorum_after_add = quorum(voters.len() + 1);
-    match change {
+    let (too_few_started, too_few_connected) = match change {
         // A single-member cluster may always grow, because the second member cannot start before it
         // is added.
-        MembersChange::Add(_) if voters.len() == 1 && started == 1 => None,
-        MembersChange::Add(new) => reject_if(
+        MembersChange::Add(_) if voters.len() == 1 && started == 1 => return None,
+        MembersChange::Add(new) => (
             !new.is_learner && started < quorum_after_add,
-            RequestError::MemberNotEnoughStarted,
-        )
-        .or_else(|| {
-            reject_if(
-                voters.len() > 1 && connected < quorum_after_add,
-                RequestError::Unhealthy,
-            )
-        }),
+            voters.len() > 1 && connected < quorum_after_add,
+        ),
         MembersChange::Remove(id) => {
             let removed = voters.iter().find(|voter| voter.id == *id)?;
-            let lacks_quorum =
-                started - usize::from(removed.has_started) < quorum(voters.len() - 1);
-            reject_if(lacks_quorum, RequestError::MemberNotEnoughStarted).or_else(|| {
+            let quorum = quorum(voters.len() - 1);
+            (
+                started - usize::from(removed.has_started) < quorum,
                 // Removing a disconnected member cannot break the active quorum.
-                let lacks_quorum = connected.saturating_sub(1) < quorum(voters.len() - 1);
-                reject_if(removed.is_linked && lacks_quorum, RequestError::Unhealthy)
-            })
+                removed.is_linked && connected.saturating_sub(1) < quorum,
+            )
         }
         // The promoted learner counts as started.
-        MembersChange::Promote(_) => reject_if(
-            started + 1 < quorum_after_add,
-            RequestError::MemberNotEnoughStarted,
-        ),
-        MembersChange::UpdateUrls { .. } => None,
+        MembersChange::Promote(_) => (started + 1 < quorum_after_add, false),
+        MembersChange::UpdateUrls { .. } => return None,
+    };
+    match too_few_started {
+        true => Some(RequestError::MemberNotEnoughStarted),
+        false => too_few_connected.then_some(RequestError::Unhealthy),
     }
 }
 
@@ -70,12 +63,8 @@ pub fn check_response(
     expected: Option<&RequestError>,
     rejection: Option<&RequestError>,
 ) -> Result<(), Violation> {
-    let is_strict = |error: &&RequestError| {
-        matches!(
-            error,
-            RequestError::MemberNotEnoughStarted | RequestError::Unhealthy
-        )
-    };
+    use RequestError::{MemberNotEnoughStarted, Unhealthy};
+    let is_strict = |error: &&RequestError| matches!(error, MemberNotEnoughStarted | Unhealthy);
     // The change may also be invalid for another reason, so any unrelated error is accepted.
     let is_right = match (expected, rejection) {
         (None, rejection) => rejection.filter(is_strict).is_none(),
@@ -100,6 +89,7 @@ fn quorum(voters: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::check::fixtures::*;
 
     /// Returns `count` voters. The other arguments give how many of them, counting from the first,
     /// have each flag set.
@@ -116,72 +106,44 @@ mod tests {
     fn add(is_learner: bool) -> MembersChange {
         MembersChange::Add(quorate_core::checkpoint::MemberRecord {
             id: MemberId(9),
-            peer_urls: Vec::new(),
-            name: String::new(),
-            client_urls: Vec::new(),
             is_learner,
+            ..Default::default()
         })
     }
 
     #[test]
     fn change_needs_quorum_of_the_resulting_voters() {
+        use MembersChange::{Promote, Remove};
         use RequestError::{MemberNotEnoughStarted as Started, Unhealthy};
-        assert_eq!(expected_rejection(&add(false), &voters(1, 1, 1, 1)), None);
-        assert_eq!(expected_rejection(&add(false), &voters(3, 3, 3, 3)), None);
-        assert_eq!(
-            expected_rejection(&add(false), &voters(3, 2, 3, 3)),
-            Some(Started)
-        );
-        assert_eq!(expected_rejection(&add(true), &voters(3, 2, 3, 3)), None);
-        assert_eq!(
-            expected_rejection(&add(true), &voters(3, 3, 3, 2)),
-            Some(Unhealthy)
-        );
-        let remove = |id| MembersChange::Remove(MemberId(id));
-        assert_eq!(expected_rejection(&remove(3), &voters(3, 3, 3, 3)), None);
-        assert_eq!(
-            expected_rejection(&remove(3), &voters(3, 3, 2, 2)),
-            None,
-            "the removed member is down"
-        );
-        assert_eq!(
-            expected_rejection(&remove(2), &voters(3, 3, 2, 2)),
-            Some(Unhealthy)
-        );
-        assert_eq!(
-            expected_rejection(&remove(1), &voters(3, 2, 3, 3)),
-            Some(Started)
-        );
-        assert_eq!(
-            expected_rejection(&remove(7), &voters(3, 1, 1, 1)),
-            None,
-            "the removed member is not a voter"
-        );
-        let promote = MembersChange::Promote(MemberId(9));
-        assert_eq!(expected_rejection(&promote, &voters(3, 2, 3, 3)), None);
-        assert_eq!(
-            expected_rejection(&promote, &voters(3, 1, 3, 3)),
-            Some(Started)
-        );
+        let other = MemberId(9);
+        for (change, voters, expected) in [
+            (add(false), voters(1, 1, 1, 1), None),
+            (add(false), voters(3, 3, 3, 3), None),
+            (add(false), voters(3, 2, 3, 3), Some(Started)),
+            (add(true), voters(3, 2, 3, 3), None),
+            (add(true), voters(3, 3, 3, 2), Some(Unhealthy)),
+            (Remove(C), voters(3, 3, 3, 3), None),
+            (Remove(C), voters(3, 3, 2, 2), None), // C is down.
+            (Remove(B), voters(3, 3, 2, 2), Some(Unhealthy)),
+            (Remove(A), voters(3, 2, 3, 3), Some(Started)),
+            (Remove(other), voters(3, 1, 1, 1), None), // Not a voter.
+            (Promote(other), voters(3, 2, 3, 3), None),
+            (Promote(other), voters(3, 1, 3, 3), Some(Started)),
+        ] {
+            let found = expected_rejection(&change, &voters);
+            assert_eq!(found, expected, "{change:?} with {voters:?}");
+        }
     }
 
     #[test]
     fn detects_wrong_strict_check_result() {
         let (unhealthy, unknown) = (RequestError::Unhealthy, RequestError::MemberNotFound);
-        let check = |expected, rejection| {
-            check_response(&mut Facts::new(), MemberId(1), expected, rejection).is_ok()
-        };
+        let check =
+            |expected, rejection| check_response(&mut Facts::new(), A, expected, rejection).is_ok();
         assert!(check(None, None) && check(None, Some(&unknown)));
-        assert!(
-            check(Some(&unhealthy), Some(&unhealthy)) && check(Some(&unhealthy), Some(&unknown))
-        );
-        assert!(
-            !check(None, Some(&unhealthy)),
-            "rejected despite a healthy quorum"
-        );
-        assert!(
-            !check(Some(&unhealthy), None),
-            "accepted without a healthy quorum"
-        );
+        assert!(check(Some(&unhealthy), Some(&unhealthy)));
+        assert!(check(Some(&unhealthy), Some(&unknown)));
+        assert!(!check(None, Some(&unhealthy)), "wrongly rejected");
+        assert!(!check(Some(&unhealthy), None), "wrongly accepted");
     }
 }

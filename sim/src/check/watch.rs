@@ -153,12 +153,8 @@ impl WatchChecker {
         let mut last = 0;
         for (number, event) in events.iter().enumerate() {
             let fits = |change: &&Change| self.event_matches(ledger, event, change);
-            while expected
-                .peek()
-                .is_some_and(|change| self.is_omitted(ledger, change, &events[number..]))
-            {
-                expected.next();
-            }
+            let is_omitted = |change: &&Change| self.is_omitted(ledger, change, &events[number..]);
+            while expected.next_if(is_omitted).is_some() {}
             let change = expected.next();
             facts.expect("watch.delivery", change.as_ref().is_some_and(fits), || {
                 let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -177,10 +173,8 @@ impl WatchChecker {
                     },
                     Some(change) => format!("the next event should have been {change}"),
                 };
-                format!(
-                    "{how}: {self} received {}, but {expected}",
-                    show_event(event)
-                )
+                let event = show_event(event);
+                format!("{how}: {self} received {event}, but {expected}")
             })?;
             last = change.map_or(0, |change| change.kv.mod_revision);
         }
@@ -215,9 +209,7 @@ impl WatchChecker {
             |kv: &KeyValue| kv.key == change.kv.key && kv.mod_revision == change.kv.mod_revision;
         let delivered = events.iter().filter_map(|event| event.kv.as_ref());
         let delivered = delivered.filter(|kv| is_same(kv)).count();
-        let expected = self
-            .outstanding(ledger)
-            .skip_while(|other| *other != change);
+        let expected = self.outstanding(ledger).skip_while(|it| *it != change);
         let expected = expected.take_while(|other| other.kv.mod_revision == change.kv.mod_revision);
         let expected = expected.filter(|other| is_same(&other.kv)).count();
         expected > delivered
@@ -225,19 +217,16 @@ impl WatchChecker {
 
     /// Returns whether `event` is the correct event for `change`, including its `prev_kv`.
     fn event_matches(&self, ledger: &Ledger, event: &Event, change: &Change) -> bool {
-        let kind = if change.deleted {
-            EventType::Delete
-        } else {
-            EventType::Put
+        let kind = match change.deleted {
+            true => EventType::Delete,
+            false => EventType::Put,
         };
         let before = change.kv.mod_revision - 1;
         // As in etcd, a newly created key has no `prev_kv`, even if it was deleted earlier in the
         // same revision.
         let is_created = change.kv.create_revision == change.kv.mod_revision;
-        let previous = ledger
-            .model()
-            .get(&change.kv.key, before)
-            .filter(|_| !is_created);
+        let previous = ledger.model().get(&change.kv.key, before);
+        let previous = previous.filter(|_| !is_created);
         // `prev_kv` may be missing if the previous revision was compacted.
         let may_be_compacted = before < ledger.model().compacted();
         let prev_kv_matches = match &event.prev_kv {
@@ -319,87 +308,23 @@ fn show_event(event: &Event) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::etcdserverpb::request_op::Request as Operation;
-    use quorate_proto::raftpb::Entry;
 
     use super::*;
-    use crate::model::{Model, header};
+    use crate::check::fixtures::*;
+    use crate::model::header;
 
     /// Returns a ledger that puts the keys `a`, `b` and `a` at revisions 2, 3 and 4.
     fn ledger() -> Ledger {
-        let mut ledger = Ledger::new(Model::new(1));
-        for (index, key) in [(1, "a"), (2, "b"), (3, "a")] {
-            let put = pb::PutRequest {
-                key: key.into(),
-                ..pb::PutRequest::default()
-            };
-            let request = pb::InternalRaftRequest {
-                id: index,
-                put: Some(put),
-                ..pb::InternalRaftRequest::default()
-            };
-            ledger.push(Entry::normal(
-                1,
-                index,
-                Bytes::from(request.encode_to_vec()),
-            ));
-        }
-        ledger
+        ledger_of([put("a", ""), put("b", ""), put("a", "")])
     }
 
     /// Returns a ledger compacted to revision 3. Revision 2 puts `a`, and revision 3 deletes, puts
     /// and deletes it again.
     fn compacted_ledger() -> Ledger {
-        let put = || {
-            Operation::RequestPut(pb::PutRequest {
-                key: "a".into(),
-                ..pb::PutRequest::default()
-            })
-        };
-        let delete = || {
-            Operation::RequestDeleteRange(pb::DeleteRangeRequest {
-                key: "a".into(),
-                // As in etcd, this range end sorts before the key, so the delete does not count as
-                // overlapping the transaction's put.
-                range_end: vec![0].into(),
-                prev_kv: false,
-            })
-        };
-        let txn = |operations: Vec<Operation>| {
-            let success = operations.into_iter().map(|operation| pb::RequestOp {
-                request: Some(operation),
-            });
-            pb::InternalRaftRequest {
-                txn: Some(pb::TxnRequest {
-                    success: success.collect(),
-                    ..pb::TxnRequest::default()
-                }),
-                ..pb::InternalRaftRequest::default()
-            }
-        };
-        let compaction = pb::CompactionRequest {
-            revision: 3,
-            physical: true,
-        };
-        let compact = pb::InternalRaftRequest {
-            compaction: Some(compaction),
-            ..pb::InternalRaftRequest::default()
-        };
-        let mut ledger = Ledger::new(Model::new(1));
-        let requests = [
-            txn(vec![put()]),
-            txn(vec![delete(), put(), delete()]),
-            compact,
-        ];
-        for (index, request) in (1..).zip(requests) {
-            let request = pb::InternalRaftRequest {
-                id: index,
-                ..request
-            };
-            let entry = Entry::normal(1, index, Bytes::from(request.encode_to_vec()));
-            ledger.push(entry);
-        }
-        ledger
+        // As in etcd, this range end sorts before the key, so the delete does not count as
+        // overlapping the transaction's put.
+        let operations = [delete("a", "\0"), put("a", ""), delete("a", "\0")];
+        ledger_of([put("a", ""), txn(&[], &operations, &[]), compact(3)])
     }
 
     fn checker(key: &'static str, range_end: &'static str, next: i64) -> WatchChecker {
@@ -427,17 +352,20 @@ mod tests {
         }
     }
 
+    fn response(revision: i64, events: &[Event]) -> pb::WatchResponse {
+        pb::WatchResponse {
+            header: Some(header(revision)),
+            events: events.to_vec(),
+            ..pb::WatchResponse::default()
+        }
+    }
+
     fn deliver(
         checker: &mut WatchChecker,
         revision: i64,
         events: &[Event],
     ) -> Result<WatchOutcome, Violation> {
-        let response = pb::WatchResponse {
-            header: Some(header(revision)),
-            events: events.to_vec(),
-            ..pb::WatchResponse::default()
-        };
-        checker.on_response(&mut Facts::new(), &ledger(), &response)
+        checker.on_response(&mut Facts::new(), &ledger(), &response(revision, events))
     }
 
     #[test]
@@ -457,19 +385,13 @@ mod tests {
             ..event("a", 0, 3, 0)
         };
         let deliver_events = |events: &[Event]| {
-            let response = pb::WatchResponse {
-                header: Some(header(3)),
-                events: events.to_vec(),
-                ..pb::WatchResponse::default()
-            };
+            let response = response(3, events);
             checker("a", "", 3).on_response(&mut Facts::new(), &compacted_ledger(), &response)
         };
         deliver_events(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
         deliver_events(&[deletion()]).unwrap();
-        assert!(
-            deliver_events(&[event("a", 3, 3, 1)]).is_err(),
-            "the final deletion is missing"
-        );
+        // The final deletion is missing.
+        assert!(deliver_events(&[event("a", 3, 3, 1)]).is_err());
         assert!(deliver_events(&[deletion(), deletion(), deletion()]).is_err());
     }
 
@@ -483,20 +405,16 @@ mod tests {
             vec![event("c", 2, 2, 1)],
         ] {
             let outcome = deliver(&mut checker("a", "z", 2), 4, &events);
-            assert_eq!(outcome.unwrap_err().property, "watch.delivery");
+            assert_eq!(violated(outcome), "watch.delivery");
         }
         let old = deliver(&mut checker("a", "z", 4), 4, &[event("b", 3, 3, 1)]);
-        assert_eq!(old.unwrap_err().property, "watch.delivery");
+        assert_eq!(violated(old), "watch.delivery");
     }
 
     #[test]
     fn detects_oversized_fragment() {
         let check = |count, bytes_max| {
-            let response = pb::WatchResponse {
-                header: Some(header(3)),
-                events: vec![event("a", 2, 2, 1); count],
-                ..pb::WatchResponse::default()
-            };
+            let response = response(3, &vec![event("a", 2, 2, 1); count]);
             check_length(&mut Facts::new(), &response, bytes_max).is_ok()
         };
         assert!(check(2, 1_000) && check(1, 1));
@@ -507,9 +425,9 @@ mod tests {
     fn detects_progress_notification_ahead_of_an_event() {
         deliver(&mut checker("c", "", 2), 4, &[]).unwrap();
         let early = deliver(&mut checker("a", "", 2), 2, &[]);
-        assert_eq!(early.unwrap_err().property, "watch.progress");
+        assert_eq!(violated(early), "watch.progress");
         let below_start = deliver(&mut checker("c", "", 9), 4, &[]);
-        assert_eq!(below_start.unwrap_err().property, "watch.progress");
+        assert_eq!(violated(below_start), "watch.progress");
     }
 
     #[test]
@@ -520,6 +438,6 @@ mod tests {
             ..pb::WatchResponse::default()
         };
         let outcome = checker("a", "", 2).on_response(&mut Facts::new(), &ledger(), &response);
-        assert_eq!(outcome.unwrap_err().property, "watch.compacted");
+        assert_eq!(violated(outcome), "watch.compacted");
     }
 }

@@ -9,6 +9,9 @@ use std::ops::Range;
 
 use super::{CompareCondition, History, HistoryError, Keys, Operation, Step, StepResult};
 
+/// The value ID of a key that does not exist.
+pub(super) const ABSENT: u32 = u32::MAX;
+
 /// A history whose keys and values are replaced by integer IDs.
 #[derive(Debug)]
 pub(super) struct Compiled {
@@ -106,8 +109,36 @@ impl CompiledRequest {
     /// Returns the key ranges that the request compares, reads or writes.
     pub(super) fn key_ranges(&self) -> impl Iterator<Item = Range<u32>> + '_ {
         let compared = self.compares.iter().map(|(key, _)| *key..*key + 1);
-        let actions = self.success.iter().chain(&self.failure);
-        compared.chain(actions.map(Action::keys))
+        compared.chain(self.actions().map(Action::keys))
+    }
+
+    /// Returns the actions of both branches.
+    pub(super) fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.success.iter().chain(&self.failure)
+    }
+
+    /// Returns the actions that run, given whether all comparisons hold.
+    pub(super) fn branch(&self, succeeded: bool) -> &[Action] {
+        match succeeded {
+            true => &self.success,
+            false => &self.failure,
+        }
+    }
+}
+
+impl Completed {
+    /// Returns each action of the branch that ran, with its result.
+    pub(super) fn executed(&self) -> impl Iterator<Item = (&Action, &ActionResult)> {
+        let actions = self.request.branch(self.succeeded);
+        actions.iter().zip(&self.results)
+    }
+
+    /// Returns the (key, value, mod revision) of each pair that the operation read.
+    fn pairs_read(&self) -> impl Iterator<Item = &(u32, u32, i64)> {
+        self.results.iter().flat_map(|result| match result {
+            ActionResult::Got(found) => &found[..],
+            _ => &[],
+        })
     }
 }
 
@@ -116,6 +147,15 @@ impl Action {
         match self {
             Self::Put { key, .. } => *key..*key + 1,
             Self::Get(keys) | Self::Delete(keys) => keys.clone(),
+        }
+    }
+
+    /// Returns the value that a put writes, [`ABSENT`] for a delete, and `None` for a read.
+    pub(super) fn written_value(&self) -> Option<u32> {
+        match self {
+            Self::Put { value, .. } => Some(*value),
+            Self::Delete(_) => Some(ABSENT),
+            Self::Get(_) => None,
         }
     }
 }
@@ -131,9 +171,7 @@ impl Compiled {
                 reason: reason.to_owned(),
             };
             let Some(response) = &source.answer else {
-                let writes = |action: &Action| !matches!(action, Action::Get(_));
-                let mut actions = request.success.iter().chain(&request.failure);
-                if !actions.any(writes) {
+                if request.actions().all(|it| it.written_value().is_none()) {
                     continue; // A read without a response has no effect.
                 }
                 indeterminate.push(Indeterminate {
@@ -145,11 +183,7 @@ impl Compiled {
                 });
                 continue;
             };
-            let chosen = if response.succeeded {
-                &request.success
-            } else {
-                &request.failure
-            };
+            let chosen = request.branch(response.succeeded);
             if chosen.len() != response.results.len() {
                 return Err(malformed(
                     "the number of results differs from the number of steps",
@@ -163,24 +197,17 @@ impl Compiled {
                     "the transaction is marked as failed but has no comparisons",
                 ));
             }
-            let results = chosen
-                .iter()
-                .zip(&response.results)
-                .map(|(action, found)| interner.result(action, found));
+            let results = chosen.iter().zip(&response.results);
+            let results = results.map(|(action, found)| interner.result(action, found));
             let results: Option<Vec<_>> = results.collect();
             let results = results.ok_or_else(|| malformed("a result does not match its step"))?;
-            let writes = results.iter().any(|result| match result {
-                ActionResult::Put => true,
-                ActionResult::Got(_) => false,
-                ActionResult::Deleted(count) => *count > 0,
-            });
             completed.push(Completed {
                 request,
                 began_ns: source.began_ns,
                 ended_ns: response.ended_ns,
                 revision: response.revision,
                 succeeded: response.succeeded,
-                writes,
+                writes: response.is_write(),
                 results,
             });
         }
@@ -245,9 +272,7 @@ impl Compiled {
         self.indeterminate.sort_by_key(|it| it.began_ns);
         let mut finished = FinishedCursor::of(&self.completed);
         for it in &mut self.indeterminate {
-            it.floor = finished
-                .before(it.began_ns)
-                .map_or(0, |completed| completed.revision);
+            it.floor = finished.before(it.began_ns).map_or(0, |it| it.revision);
         }
     }
 
@@ -277,15 +302,8 @@ impl Compiled {
             }
         }
         let mut first: HashMap<i64, u32> = HashMap::new();
-        for it in &self.completed {
-            for result in &it.results {
-                let ActionResult::Got(found) = result else {
-                    continue;
-                };
-                for (key, _, revision) in found {
-                    sets.union(*first.entry(*revision).or_insert(*key), *key);
-                }
-            }
+        for (key, _, revision) in self.completed.iter().flat_map(Completed::pairs_read) {
+            sets.union(*first.entry(*revision).or_insert(*key), *key);
         }
         let mut numbers: BTreeMap<u32, u32> = BTreeMap::new();
         for key in 0..self.keys.len() as u32 {
@@ -319,20 +337,15 @@ impl ObservedWrites {
     fn of(completed: &[Completed], write_revisions: &BTreeSet<i64>) -> Self {
         let mut observed = Self::default();
         for it in completed {
-            for result in &it.results {
-                let ActionResult::Got(found) = result else {
+            for (key, value, revision) in it.pairs_read() {
+                if write_revisions.contains(revision) {
                     continue;
-                };
-                for (key, value, revision) in found {
-                    if write_revisions.contains(revision) {
-                        continue;
-                    }
-                    observed.revisions.insert(*revision);
-                    observed.value_at.insert((*key, *revision), *value);
-                    let revisions = observed.revisions_of.entry((*key, *value)).or_default();
-                    if !revisions.contains(revision) {
-                        revisions.push(*revision);
-                    }
+                }
+                observed.revisions.insert(*revision);
+                observed.value_at.insert((*key, *revision), *value);
+                let revisions = observed.revisions_of.entry((*key, *value)).or_default();
+                if !revisions.contains(revision) {
+                    revisions.push(*revision);
                 }
             }
             for (_, condition) in it.request.compares.iter().filter(|_| it.succeeded) {
@@ -358,12 +371,11 @@ fn set_kinds(
     let mut observed_values: BTreeSet<u32> = observed.value_at.values().copied().collect();
     let request = indeterminate.iter().map(|it| &it.request);
     for request in completed.iter().map(|it| &it.request).chain(request) {
-        observed_values.extend(request.compares.iter().filter_map(
-            |(_, condition)| match condition {
-                Condition::Value(value) => Some(*value),
-                Condition::ModRevision(_) => None,
-            },
-        ));
+        for (_, condition) in &request.compares {
+            if let Condition::Value(value) = condition {
+                observed_values.insert(*value);
+            }
+        }
     }
     let normalized = |actions: &[Action]| -> Vec<Action> {
         let normalized = actions.iter().map(|action| match action {
@@ -388,8 +400,7 @@ fn set_kinds(
             Action::Put { value, .. } => observed_values.contains(value),
             _ => false,
         };
-        let mut actions = request.success.iter().chain(&request.failure);
-        it.is_unobserved = touched.len() == 1 && !actions.any(is_observed);
+        it.is_unobserved = touched.len() == 1 && !request.actions().any(is_observed);
         let next = kinds.len() as u32;
         it.kind = *kinds.entry(kind).or_insert(next);
     }
@@ -427,10 +438,7 @@ impl<'a> FinishedCursor<'a> {
     /// Successive calls must pass nondecreasing times.
     fn before(&mut self, began_ns: u64) -> Option<&'a Completed> {
         while let Some(it) = self.by_end.next_if(|it| it.ended_ns < began_ns) {
-            if self
-                .highest
-                .is_none_or(|highest| it.revision > highest.revision)
-            {
+            if self.highest.is_none_or(|old| it.revision > old.revision) {
                 self.highest = Some(it);
             }
         }
@@ -450,17 +458,8 @@ impl Interner {
         let mut keys: BTreeSet<&str> = BTreeSet::new();
         for operation in &history.0 {
             keys.extend(operation.compares.iter().map(|it| it.key.as_str()));
-            for step in operation.success.iter().chain(&operation.failure) {
-                keys.insert(match step {
-                    Step::Put { key, .. } => key,
-                    Step::Get(keys) | Step::Delete(keys) => &keys.key,
-                });
-            }
-            for found in operation
-                .answer
-                .iter()
-                .flat_map(|response| &response.results)
-            {
+            keys.extend(operation.steps().map(Step::key));
+            for found in operation.answer.iter().flat_map(|it| &it.results) {
                 if let StepResult::Got(found) = found {
                     keys.extend(found.iter().map(|it| it.key.as_str()));
                 }
@@ -514,18 +513,15 @@ impl Interner {
     }
 
     fn actions(&mut self, steps: &[Step]) -> Vec<Action> {
-        let mut actions = Vec::new();
-        for step in steps {
-            actions.push(match step {
-                Step::Put { key, value } => Action::Put {
-                    key: self.key(key),
-                    value: self.value(value),
-                },
-                Step::Get(keys) => Action::Get(self.range(keys)),
-                Step::Delete(keys) => Action::Delete(self.range(keys)),
-            });
-        }
-        actions
+        let actions = steps.iter().map(|step| match step {
+            Step::Put { key, value } => Action::Put {
+                key: self.key(key),
+                value: self.value(value),
+            },
+            Step::Get(keys) => Action::Get(self.range(keys)),
+            Step::Delete(keys) => Action::Delete(self.range(keys)),
+        });
+        actions.collect()
     }
 
     /// Interns the result of one step. Returns `None` if the result is not valid for `action`.

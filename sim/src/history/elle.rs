@@ -34,13 +34,10 @@ pub fn write_elle(history: &History) -> String {
             None => (u64::MAX, 1, number, ":info", invoked),
             Some(response) => {
                 let micro_ops = key_index.micro_operations(number, operation, Some(response));
-                let kind = if micro_ops.is_empty() { ":fail" } else { ":ok" };
-                let micro_ops = if micro_ops.is_empty() {
-                    invoked
-                } else {
-                    micro_ops
-                };
-                (response.ended_ns, 1, number, kind, micro_ops)
+                match micro_ops.is_empty() {
+                    true => (response.ended_ns, 1, number, ":fail", invoked),
+                    false => (response.ended_ns, 1, number, ":ok", micro_ops),
+                }
             }
         });
     }
@@ -77,6 +74,7 @@ fn processes(history: &History) -> Vec<u64> {
 }
 
 /// Per-key information collected from the whole history.
+#[derive(Default)]
 struct KeyIndex<'a> {
     keys: BTreeSet<&'a str>,
     /// The values that were read or written, keyed by (key, mod revision).
@@ -87,26 +85,14 @@ struct KeyIndex<'a> {
 
 impl<'a> KeyIndex<'a> {
     fn of(history: &'a History) -> Self {
-        let mut index = Self {
-            keys: BTreeSet::new(),
-            values: BTreeMap::new(),
-            first_delete_ns: BTreeMap::new(),
-        };
-        let steps = |operation: &'a Operation| operation.success.iter().chain(&operation.failure);
+        let mut index = Self::default();
         for operation in &history.0 {
-            for step in steps(operation) {
-                index.keys.insert(match step {
-                    Step::Put { key, .. } => key,
-                    Step::Get(keys) | Step::Delete(keys) => &keys.key,
-                });
-            }
+            index.keys.extend(operation.steps().map(Step::key));
             let Some(response) = &operation.answer else {
                 continue;
             };
-            for (step, found) in executed_branch(operation, response)
-                .iter()
-                .zip(&response.results)
-            {
+            let steps = operation.branch(response.succeeded);
+            for (step, found) in steps.iter().zip(&response.results) {
                 match (step, found) {
                     (Step::Put { key, value }, _) => {
                         index.values.insert((key, response.revision), value);
@@ -122,14 +108,11 @@ impl<'a> KeyIndex<'a> {
             }
         }
         for operation in &history.0 {
-            for step in steps(operation) {
+            for step in operation.steps() {
                 let Step::Delete(keys) = step else { continue };
                 let deleted: Vec<_> = index.keys_in(keys).collect();
                 for key in deleted {
-                    let first = index
-                        .first_delete_ns
-                        .entry(key)
-                        .or_insert(operation.began_ns);
+                    let first = index.first_delete_ns.entry(key).or_insert(u64::MAX);
                     *first = (*first).min(operation.began_ns);
                 }
             }
@@ -169,9 +152,7 @@ impl<'a> KeyIndex<'a> {
                 micro_ops.push(read(&compare.key, value_read.copied()));
             }
         }
-        let steps = response.map_or(&operation.success, |response| {
-            executed_branch(operation, response)
-        });
+        let steps = operation.branch(response.is_none_or(|it| it.succeeded));
         for (step_index, step) in steps.iter().enumerate() {
             match step {
                 Step::Put { key, value } => {
@@ -199,13 +180,6 @@ impl<'a> KeyIndex<'a> {
             }
         }
         micro_ops
-    }
-}
-
-fn executed_branch<'a>(operation: &'a Operation, response: &OperationResponse) -> &'a Vec<Step> {
-    match response.succeeded {
-        true => &operation.success,
-        false => &operation.failure,
     }
 }
 

@@ -46,30 +46,24 @@ pub fn read_lines(input: impl BufRead) -> Result<(History, Vec<usize>), LineErro
 /// Formats an operation as one line of JSON, without a trailing newline.
 pub fn write_line(operation: &Operation) -> String {
     let mut line = json!({"client": operation.client, "began_ns": operation.began_ns});
-    let fields = line
-        .as_object_mut()
-        .expect("the line was built as a JSON object");
     let is_plain = operation.compares.is_empty() && operation.failure.is_empty();
-    match &operation.success[..] {
-        [step] if is_plain => {
-            let (name, value) = step_to_json(step);
-            fields.insert(name.to_owned(), value);
-        }
-        _ => {
-            fields.insert("txn".to_owned(), txn_to_json(operation));
-        }
-    }
+    let (name, request) = match &operation.success[..] {
+        [step] if is_plain => step_to_json(step),
+        _ => ("txn", txn_to_json(operation)),
+    };
+    line[name] = request;
     if let Some(response) = &operation.answer {
-        fields.insert("ended_ns".to_owned(), json!(response.ended_ns));
-        fields.insert("revision".to_owned(), json!(response.revision));
+        line["ended_ns"] = json!(response.ended_ns);
+        line["revision"] = json!(response.revision);
         match &response.results[..] {
-            [found] if !fields.contains_key("txn") => fields.extend(result_to_json(found)),
+            [found] if name != "txn" => {
+                for (name, value) in result_to_json(found) {
+                    line[name] = value;
+                }
+            }
             results => {
-                let results = results
-                    .iter()
-                    .map(|found| Value::Object(result_to_json(found)));
-                fields.insert("succeeded".to_owned(), json!(response.succeeded));
-                fields.insert("results".to_owned(), results.collect());
+                line["succeeded"] = json!(response.succeeded);
+                line["results"] = results.iter().map(result_to_json).collect();
             }
         }
     }
@@ -100,8 +94,7 @@ pub(super) fn txn_to_json(operation: &Operation) -> Value {
 
 /// Encodes a response as the JSON result of a transaction.
 pub(super) fn response_to_json(response: &OperationResponse) -> Value {
-    let results = response.results.iter();
-    let results = results.map(|found| Value::Object(result_to_json(found)));
+    let results = response.results.iter().map(result_to_json);
     json!({
         "revision": response.revision,
         "succeeded": response.succeeded,
@@ -216,11 +209,7 @@ fn parse_operation(mut fields: Fields<'_>) -> Result<Operation, String> {
         None => None,
         Some(_) if txn.is_some() => {
             let succeeded = fields.require("succeeded", "true or false", Value::as_bool)?;
-            let chosen = if succeeded {
-                &request.success
-            } else {
-                &request.failure
-            };
+            let chosen = request.branch(succeeded);
             let results = fields.list("results")?;
             if results.len() != chosen.len() {
                 let (results, steps) = (results.len(), chosen.len());
@@ -296,10 +285,8 @@ fn parse_txn(txn: &Value) -> Result<Operation, String> {
         Ok(Compare { key, is })
     });
     let compares = compares.collect::<Result<_, String>>()?;
-    let (success, failure) = (
-        parse_steps(txn.list("success")?)?,
-        parse_steps(txn.list("failure")?)?,
-    );
+    let success = parse_steps(txn.list("success")?)?;
+    let failure = parse_steps(txn.list("failure")?)?;
     txn.finish()?;
     Ok(Operation {
         client: 0,

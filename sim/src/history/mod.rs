@@ -19,14 +19,16 @@
 
 mod compile;
 mod elle;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod lines;
 mod porcupine;
 mod search;
 mod state;
-pub use crate::compat::history::*;
 #[cfg(test)]
 mod tests;
 
+pub use crate::compat::history::*;
 pub use elle::write_elle;
 pub use lines::{LineError, read_lines, write_line};
 pub use porcupine::write_porcupine;
@@ -261,6 +263,37 @@ impl Operation {
             results,
         });
         self
+    }
+
+    /// Returns the steps of both branches.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.success.iter().chain(&self.failure)
+    }
+
+    /// Returns the steps that run, given whether all comparisons hold.
+    pub(crate) fn branch(&self, succeeded: bool) -> &[Step] {
+        match succeeded {
+            true => &self.success,
+            false => &self.failure,
+        }
+    }
+}
+
+impl OperationResponse {
+    /// Returns whether the operation changed the store, and so created a revision.
+    pub(crate) fn is_write(&self) -> bool {
+        let changes = |it: &StepResult| matches!(it, StepResult::Put | StepResult::Deleted(1..));
+        self.results.iter().any(changes)
+    }
+}
+
+impl Step {
+    /// Returns the step's key, or the start of its range.
+    pub(crate) fn key(&self) -> &str {
+        match self {
+            Self::Put { key, .. } => key,
+            Self::Get(keys) | Self::Delete(keys) => &keys.key,
+        }
     }
 }
 

@@ -3,10 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::compile::Condition;
-
-/// The value ID of a key that does not exist.
-pub(super) const ABSENT: u32 = u32::MAX;
+use super::compile::{ABSENT, Condition};
 
 /// The state of one key, and the observations that constrain its past.
 #[derive(Clone, Debug)]
@@ -66,27 +63,26 @@ impl State {
 
     /// Applies a completed write to the key at `index`.
     pub(super) fn set(&mut self, index: usize, value: u32, revision: i64) {
-        let key = &mut self.keys[index];
-        self.hash ^= key.zobrist_hash(index);
-        key.value = value;
-        key.mod_revision = if value == ABSENT { 0 } else { revision };
-        key.changed = revision;
-        key.comparisons.clear();
-        self.hash ^= key.zobrist_hash(index);
+        self.write(index, value, revision);
+        self.keys[index].comparisons.clear();
     }
 
     /// Applies an assumed write to the key at `index`. Returns `false` if it contradicts a
     /// comparison at or after `revision`.
     pub(super) fn set_assumed(&mut self, index: usize, value: u32, revision: i64) -> bool {
+        self.write(index, value, revision);
+        let key = &self.keys[index];
+        let mut later = key.comparisons.iter().filter(|(at, ..)| *at >= revision);
+        later.all(|(_, condition, held)| key.holds(*condition) == *held)
+    }
+
+    fn write(&mut self, index: usize, value: u32, revision: i64) {
         let key = &mut self.keys[index];
         self.hash ^= key.zobrist_hash(index);
         key.value = value;
         key.mod_revision = if value == ABSENT { 0 } else { revision };
         key.changed = revision;
         self.hash ^= key.zobrist_hash(index);
-        let key = &self.keys[index];
-        let mut later = key.comparisons.iter().filter(|(at, ..)| *at >= revision);
-        later.all(|(_, condition, held)| key.holds(*condition) == *held)
     }
 }
 

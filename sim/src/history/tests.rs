@@ -1,19 +1,7 @@
 //! Tests for the black-box linearizability checker and its file formats.
 
+use super::fixtures::*;
 use super::*;
-
-fn read(key: &str, value: &str, mod_revision: i64) -> Vec<StepResult> {
-    let (key, value) = (key.to_owned(), value.to_owned());
-    vec![StepResult::Got(vec![KeyValue {
-        key,
-        value,
-        mod_revision,
-    }])]
-}
-
-fn empty_read() -> Vec<StepResult> {
-    vec![StepResult::Got(Vec::new())]
-}
 
 fn swap(began_ns: u64, key: &str, expected: i64, value: &str) -> Operation {
     Operation {
@@ -26,36 +14,28 @@ fn swap(began_ns: u64, key: &str, expected: i64, value: &str) -> Operation {
     }
 }
 
-fn failed_txn(
-    mut operation: Operation,
-    ended_ns: u64,
+/// Returns a compare-and-swap of key `k` whose comparison failed. With `found`, its failure branch
+/// reads the key and finds that value and mod revision.
+fn failed_swap(
+    began_ns: u64,
+    expected: i64,
+    value: &str,
+    found: Option<(&str, i64)>,
     revision: i64,
-    found: Vec<StepResult>,
 ) -> Operation {
-    operation = operation.with_response(ended_ns, revision, found);
-    operation.answer.as_mut().unwrap().succeeded = false;
-    operation
-}
-
-fn put(began_ns: u64, key: &str, value: &str, revision: i64) -> Operation {
-    Operation::put(0, began_ns, key, value).with_response(
-        began_ns + 5,
-        revision,
-        vec![StepResult::Put],
-    )
-}
-
-fn get(began_ns: u64, key: &str, found: Vec<StepResult>, revision: i64) -> Operation {
-    Operation::get(1, began_ns, key).with_response(began_ns + 5, revision, found)
+    let mut swap = swap(began_ns, "k", expected, value);
+    let results = Vec::from_iter(found.map(|(value, at)| got(&[("k", value, at)])));
+    swap.failure.truncate(results.len());
+    swap = swap.with_response(began_ns + 5, revision, results);
+    swap.answer.as_mut().unwrap().succeeded = false;
+    swap
 }
 
 fn check(operations: &[Operation]) -> Result<CheckStats, HistoryError> {
     let history = History(operations.to_vec());
     // Every test history must also round-trip through the JSON Lines format.
-    let text: String = operations
-        .iter()
-        .map(|operation| write_line(operation) + "\n\n")
-        .collect();
+    let lines = operations.iter().map(|it| write_line(it) + "\n\n");
+    let text: String = lines.collect();
     let (again, lines) = read_lines(text.as_bytes()).unwrap();
     assert_eq!(again, history);
     assert_eq!(lines.last().copied(), Some(operations.len() * 2 - 1));
@@ -75,15 +55,15 @@ fn violation(operations: &[Operation]) -> (usize, String) {
 fn accepts_linearizable_history() {
     let stats = check(&[
         put(0, "k", "a", 2),
-        get(10, "k", read("k", "a", 2), 2),
+        read(10, "k", ("a", 2), 2),
         Operation::put(0, 11, "k", "lost"),
         Operation::put(0, 12, "k", "b"),
-        get(20, "k", read("k", "b", 3), 3),
+        read(20, "k", ("b", 3), 3),
         swap(30, "k", 3, "c").with_response(35, 4, vec![StepResult::Put]),
-        failed_txn(swap(40, "k", 3, "d"), 45, 4, read("k", "c", 4)),
+        failed_swap(40, 3, "d", Some(("c", 4)), 4),
         Operation::delete(0, 50, "k").with_response(55, 5, vec![StepResult::Deleted(1)]),
         Operation::delete(0, 60, "k").with_response(65, 5, vec![StepResult::Deleted(0)]),
-        get(70, "k", empty_read(), 5),
+        read_absent(70, "k", 5),
     ]);
     let stats = stats.unwrap();
     assert_eq!((stats.writes, stats.reads), (3, 5));
@@ -104,18 +84,11 @@ fn assumes_put_when_swap_started_too_late() {
 
 #[test]
 fn detects_stale_read() {
-    let stale = [
-        put(0, "k", "a", 2),
-        put(10, "k", "b", 3),
-        get(20, "k", read("k", "a", 2), 2),
-    ];
+    let after_puts = |last| [put(0, "k", "a", 2), put(10, "k", "b", 3), last];
+    let stale = after_puts(read(20, "k", ("a", 2), 2));
     assert_eq!(violation(&stale).0, 2);
     // The read is also stale if its header claims the current revision.
-    let lying = [
-        put(0, "k", "a", 2),
-        put(10, "k", "b", 3),
-        get(20, "k", read("k", "a", 2), 3),
-    ];
+    let lying = after_puts(read(20, "k", ("a", 2), 3));
     assert_eq!(violation(&lying).0, 2);
 }
 
@@ -125,12 +98,12 @@ fn detects_lost_write() {
         put(0, "k", "a", 2),
         put(10, "k", "b", 3),
         put(20, "j", "c", 4),
-        get(30, "k", read("k", "a", 2), 4),
+        read(30, "k", ("a", 2), 4),
     ];
     let (operation, reason) = violation(&lost);
     assert_eq!(operation, 3);
     assert!(reason.contains("\"b\" (mod revision 3)"), "{reason}");
-    let gone = [put(0, "k", "a", 2), get(10, "k", empty_read(), 2)];
+    let gone = [put(0, "k", "a", 2), read_absent(10, "k", 2)];
     assert_eq!(violation(&gone).0, 1);
 }
 
@@ -138,27 +111,27 @@ fn detects_lost_write() {
 fn detects_duplicate_write() {
     let twice = [
         Operation::put(0, 0, "k", "a"),
-        get(10, "k", read("k", "a", 2), 2),
+        read(10, "k", ("a", 2), 2),
         put(20, "k", "b", 3),
-        get(30, "k", read("k", "a", 4), 4),
+        read(30, "k", ("a", 4), 4),
     ];
     assert_eq!(violation(&twice).0, 3);
     let known = [
         put(0, "k", "a", 2),
         put(10, "k", "b", 3),
-        get(20, "k", read("k", "a", 4), 4),
+        read(20, "k", ("a", 4), 4),
     ];
     assert_eq!(violation(&known).0, 2);
 }
 
 #[test]
 fn detects_value_that_was_never_written() {
-    let ghost = [put(0, "k", "a", 2), get(10, "k", read("k", "ghost", 3), 3)];
+    let ghost = [put(0, "k", "a", 2), read(10, "k", ("ghost", 3), 3)];
     assert_eq!(violation(&ghost).0, 1);
     let failed_but_applied = [
         put(0, "k", "a", 2),
-        failed_txn(swap(10, "k", 1, "b"), 15, 2, read("k", "a", 2)),
-        get(20, "k", read("k", "b", 3), 3),
+        failed_swap(10, 1, "b", Some(("a", 2)), 2),
+        read(20, "k", ("b", 3), 3),
     ];
     assert_eq!(violation(&failed_but_applied).0, 2);
 }
@@ -172,9 +145,9 @@ fn detects_real_time_order_violation() {
     // A write that started after a read had returned revision 3 cannot have revision 2 or 3.
     let early = [
         put(0, "j", "x", 4),
-        get(0, "j", empty_read(), 3),
+        read_absent(0, "j", 3),
         Operation::put(0, 10, "k", "a"),
-        get(20, "k", read("k", "a", 3), 4),
+        read(20, "k", ("a", 3), 4),
     ];
     violation(&early);
 }
@@ -189,7 +162,7 @@ fn detects_wrong_compare_and_swap_outcome() {
     assert_eq!(violation(&wrong).0, 2);
     let spurious_failure = [
         put(0, "k", "a", 2),
-        failed_txn(swap(10, "k", 2, "c"), 15, 2, read("k", "a", 2)),
+        failed_swap(10, 2, "c", Some(("a", 2)), 2),
     ];
     assert_eq!(violation(&spurious_failure).0, 1);
 }
@@ -202,7 +175,7 @@ fn indeterminate_write_may_depend_on_another() {
         put(0, "k", "a", 2),
         Operation::put(0, 10, "k", "b"),
         swap(11, "k", 3, "c"),
-        get(20, "k", read("k", "c", 4), 4),
+        read(20, "k", ("c", 4), 4),
     ];
     assert_eq!(check(&chain).unwrap().unknown_seen, 2);
     // The put also needs a free revision, but here another write has revision 3.
@@ -211,7 +184,7 @@ fn indeterminate_write_may_depend_on_another() {
         put(0, "j", "x", 3),
         Operation::put(0, 10, "k", "b"),
         swap(11, "k", 3, "c"),
-        get(20, "k", read("k", "c", 4), 4),
+        read(20, "k", ("c", 4), 4),
     ];
     assert_eq!(violation(&no_free_revision).0, 4);
 }
@@ -222,32 +195,20 @@ fn failed_comparison_reveals_indeterminate_write() {
         put(0, "k", "a", 2),
         Operation::put(0, 10, "k", "b"),
         Operation::put(0, 10, "k", "c"),
-        Operation {
-            failure: Vec::new(),
-            ..swap(20, "k", 2, "d")
-        },
+        failed_swap(20, 2, "d", None, 3),
     ];
-    history[3] = failed_txn(history[3].clone(), 25, 3, Vec::new());
     check(&history).unwrap();
-    history.push(get(30, "k", read("k", "b", 3), 3));
+    history.push(read(30, "k", ("b", 3), 3));
     check(&history).unwrap();
-    history[4] = get(30, "k", read("k", "a", 2), 3);
+    history[4] = read(30, "k", ("a", 2), 3);
     assert_eq!(violation(&history).0, 4);
     // A later read can reveal a write that preceded a comparison that failed for an unrelated
     // reason.
     let later = [
         put(0, "k", "a", 2),
         Operation::put(0, 1, "k", "b"),
-        failed_txn(
-            Operation {
-                failure: Vec::new(),
-                ..swap(20, "k", 7, "d")
-            },
-            25,
-            4,
-            Vec::new(),
-        ),
-        get(30, "k", read("k", "b", 3), 4),
+        failed_swap(20, 7, "d", None, 4),
+        read(30, "k", ("b", 3), 4),
     ];
     check(&later).unwrap();
 }
@@ -259,7 +220,7 @@ fn indeterminate_delete_takes_effect_at_most_once() {
         for time in 0..times {
             let at = time as i64 * 2;
             history.push(put(100 * time, "k", &format!("{time}"), 2 + at));
-            history.push(get(100 * time + 50, "k", empty_read(), 3 + at));
+            history.push(read_absent(100 * time + 50, "k", 3 + at));
         }
         history
     };
@@ -270,20 +231,12 @@ fn indeterminate_delete_takes_effect_at_most_once() {
 #[test]
 fn range_reads_are_atomic() {
     let range = |began_ns, found: &[(&str, &str, i64)], revision| {
-        let found = found.iter().map(|(key, value, mod_revision)| KeyValue {
-            key: (*key).to_owned(),
-            value: (*value).to_owned(),
-            mod_revision: *mod_revision,
-        });
         let keys = Keys {
             key: "a".to_owned(),
             range_end: Some("c".to_owned()),
         };
-        Operation::of(0, began_ns, Step::Get(keys)).with_response(
-            began_ns + 5,
-            revision,
-            vec![StepResult::Got(found.collect())],
-        )
+        let operation = Operation::of(0, began_ns, Step::Get(keys));
+        operation.with_response(began_ns + 5, revision, vec![got(found)])
     };
     let both = [
         put(0, "a", "1", 2),
@@ -302,30 +255,11 @@ fn range_reads_are_atomic() {
 
 #[test]
 fn indeterminate_transaction_is_atomic() {
-    let both = |began_ns| Operation {
-        success: vec![
-            Step::Put {
-                key: "a".to_owned(),
-                value: "1".to_owned(),
-            },
-            Step::Put {
-                key: "b".to_owned(),
-                value: "1".to_owned(),
-            },
-        ],
-        ..Operation::put(0, began_ns, "", "")
-    };
-    let valid = [
-        both(0),
-        get(10, "a", read("a", "1", 2), 2),
-        get(20, "b", read("b", "1", 2), 2),
-    ];
-    check(&valid).unwrap();
-    let torn = [
-        both(0),
-        get(10, "a", read("a", "1", 2), 2),
-        get(20, "b", empty_read(), 2),
-    ];
+    let mut both = Operation::put(0, 0, "a", "1");
+    both.success.extend(Operation::put(0, 0, "b", "1").success);
+    let first = read(10, "a", ("1", 2), 2);
+    check(&[both.clone(), first.clone(), read(20, "b", ("1", 2), 2)]).unwrap();
+    let torn = [both, first, read_absent(20, "b", 2)];
     assert_eq!(violation(&torn).0, 2);
 }
 
@@ -333,7 +267,7 @@ fn indeterminate_transaction_is_atomic() {
 fn search_gives_up_at_step_limit() {
     let mut history = vec![put(0, "k", "a", 2)];
     history.extend((0..50).map(|it| Operation::put(0, 1, "k", &format!("b{it}"))));
-    history.push(get(10, "k", read("k", "b49", 3), 3));
+    history.push(read(10, "k", ("b49", 3), 3));
     let verdict = History(history).check_with_limit(1);
     assert!(
         matches!(verdict, Err(HistoryError::GaveUp { .. })),
@@ -346,8 +280,8 @@ fn rejects_malformed_responses() {
     let malformed = [
         put(5, "k", "a", 2).with_response(1, 2, vec![StepResult::Put]),
         put(5, "k", "a", 2).with_response(9, 2, Vec::new()),
-        put(5, "k", "a", 2).with_response(9, 2, empty_read()),
-        get(5, "k", read("j", "a", 2), 2),
+        put(5, "k", "a", 2).with_response(9, 2, vec![got(&[])]),
+        Operation::get(1, 5, "k").with_response(10, 2, vec![got(&[("j", "a", 2)])]),
     ];
     for operation in malformed {
         let verdict = History(vec![operation]).check();

@@ -93,66 +93,39 @@ fn may_put(txn: &pb::TxnRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Applied;
+    use crate::model::requests::*;
 
-    fn alarm(model: &mut Model, action: AlarmAction, alarm: pb::AlarmType) -> Applied {
-        let request = pb::InternalRaftRequest {
-            alarm: Some(pb::AlarmRequest {
-                action: action as i32,
-                member_id: 7,
-                alarm: alarm as i32,
-            }),
-            ..pb::InternalRaftRequest::default()
+    fn alarm(model: &mut Model, action: AlarmAction, alarm: pb::AlarmType) {
+        let alarm = pb::AlarmRequest {
+            action: action as i32,
+            member_id: 7,
+            alarm: alarm as i32,
         };
-        model.apply_request(1, &request)
-    }
-
-    fn put() -> pb::InternalRaftRequest {
-        pb::InternalRaftRequest {
-            put: Some(pb::PutRequest::default()),
-            ..pb::InternalRaftRequest::default()
-        }
-    }
-
-    fn delete() -> pb::InternalRaftRequest {
-        pb::InternalRaftRequest {
-            delete_range: Some(pb::DeleteRangeRequest::default()),
-            ..pb::InternalRaftRequest::default()
-        }
+        let request = request(|it| it.alarm = Some(alarm));
+        model.apply_request(1, &request).unwrap();
     }
 
     #[test]
     fn nospace_allows_deletes_and_corrupt_rejects_all_writes() {
-        let mut model = Model::new(1);
-        alarm(&mut model, AlarmAction::Activate, pb::AlarmType::Nospace).unwrap();
-        assert_eq!(model.apply_request(2, &put()), Err(RequestError::NoSpace));
-        assert!(model.apply_request(3, &delete()).is_ok());
-        alarm(&mut model, AlarmAction::Activate, pb::AlarmType::Corrupt).unwrap();
-        assert_eq!(model.apply_request(4, &put()), Err(RequestError::Corrupt));
-        assert_eq!(
-            model.apply_request(5, &delete()),
-            Err(RequestError::Corrupt)
-        );
+        let (mut model, put, delete) = (Model::new(1), put("k", ""), delete("k", ""));
+        alarm(&mut model, AlarmAction::Activate, pb::AlarmType::Nospace);
+        assert_eq!(model.apply_request(2, &put), Err(RequestError::NoSpace));
+        assert!(model.apply_request(3, &delete).is_ok());
+        alarm(&mut model, AlarmAction::Activate, pb::AlarmType::Corrupt);
+        assert_eq!(model.apply_request(4, &put), Err(RequestError::Corrupt));
+        assert_eq!(model.apply_request(5, &delete), Err(RequestError::Corrupt));
         assert_eq!(model.alarms().len(), 2);
-        alarm(&mut model, AlarmAction::Deactivate, pb::AlarmType::Corrupt).unwrap();
-        alarm(&mut model, AlarmAction::Deactivate, pb::AlarmType::Nospace).unwrap();
-        assert!(model.apply_request(6, &put()).is_ok());
+        alarm(&mut model, AlarmAction::Deactivate, pb::AlarmType::Corrupt);
+        alarm(&mut model, AlarmAction::Deactivate, pb::AlarmType::Nospace);
+        assert!(model.apply_request(6, &put).is_ok());
     }
 
     #[test]
     fn only_requests_that_may_put_need_space() {
-        let txn = |request| pb::TxnRequest {
-            failure: vec![pb::RequestOp {
-                request: Some(request),
-            }],
-            ..pb::TxnRequest::default()
-        };
-        let put = txn(Request::RequestPut(pb::PutRequest::default()));
-        assert!(may_put(&put));
-        assert!(may_put(&txn(Request::RequestTxn(put))));
-        assert!(!may_put(&txn(Request::RequestRange(
-            pb::RangeRequest::default()
-        ))));
-        assert!(needs_space(&self::put()) && !needs_space(&delete()));
+        let otherwise = |request| txn(&[], &[], &[request]);
+        assert!(needs_space(&otherwise(put("k", ""))));
+        assert!(needs_space(&otherwise(otherwise(put("k", "")))));
+        assert!(!needs_space(&otherwise(range("k", ""))));
+        assert!(needs_space(&put("k", "")) && !needs_space(&delete("k", "")));
     }
 }

@@ -9,7 +9,8 @@
 mod alarm;
 mod auth;
 mod read;
-pub use crate::compat::model::*;
+#[cfg(test)]
+pub(crate) mod requests;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -23,6 +24,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};
 
+pub use crate::compat::model::*;
 pub use auth::{Auth, AuthCaller, unreadable_password};
 
 /// The result of applying a request.
@@ -101,9 +103,7 @@ impl Model {
 
     /// Returns all changes at or after `revision`, in order.
     pub fn changes_from(&self, revision: i64) -> &[Change] {
-        let revision =
-            usize::try_from(revision.max(0)).expect("the revision is clamped to be nonnegative");
-        let start = self.revision_offsets.get(revision).copied();
+        let start = self.revision_offsets.get(revision.max(0) as usize).copied();
         &self.changes[start.unwrap_or(self.changes.len())..]
     }
 
@@ -115,10 +115,7 @@ impl Model {
         }
         let request = decode::<pb::InternalRaftRequest>(entry.payload())
             .expect("a nonempty normal entry holds a request");
-        let id = request
-            .header
-            .as_ref()
-            .map_or(request.id, |header| header.id);
+        let id = request.header.as_ref().map_or(request.id, |it| it.id);
         Some((id, self.apply_request(entry.index, &request)))
     }
 
@@ -136,15 +133,12 @@ impl Model {
         lease: Option<i64>,
         writes: bool,
     ) -> Result<(), RequestError> {
-        let mut lease_ids: Vec<_> = lease.into_iter().collect();
-        if lease.is_none() {
-            lease_ids.extend(self.leases());
+        let auth = self.auth();
+        let check = |lease| auth.check_lease(identity, lease, &self.leases, writes);
+        match lease {
+            Some(lease) => check(lease),
+            None => self.leases().try_for_each(check),
         }
-        let mut lease_ids = lease_ids.into_iter();
-        lease_ids.try_for_each(|lease| {
-            self.auth()
-                .check_lease(identity, lease, &self.leases, writes)
-        })
     }
 
     fn auth(&self) -> &Auth {
@@ -175,9 +169,8 @@ impl Model {
             return Ok(Response::Put(self.write(|write| write.put(put))));
         }
         if let Some(delete) = &request.delete_range {
-            return Ok(Response::DeleteRange(
-                self.write(|write| write.delete(delete)),
-            ));
+            let response = self.write(|write| write.delete(delete));
+            return Ok(Response::DeleteRange(response));
         }
         if let Some(txn) = &request.txn {
             let path = self.plan_txn(txn);
@@ -240,6 +233,16 @@ pub(crate) fn header(revision: i64) -> pb::ResponseHeader {
         revision,
         ..pb::ResponseHeader::default()
     }
+}
+
+/// Returns the operations that `txn` executes, given whether all of its comparisons hold.
+fn branch(txn: &pb::TxnRequest, succeeded: bool) -> impl Iterator<Item = &pb::request_op::Request> {
+    let operations = if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    };
+    operations.iter().filter_map(|it| it.request.as_ref())
 }
 
 /// Returns whether `key` is in the etcd range from `first` to `end`. An empty `end` selects only

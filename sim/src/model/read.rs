@@ -12,24 +12,19 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response as ResponseOf;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::{Change, Model, header, in_range};
+use super::{Change, Model, branch, header, in_range};
 
 impl Model {
     /// Returns the key-value pair of `key` at `revision`, if the key existed then.
     pub fn get(&self, key: &[u8], revision: i64) -> Option<&KeyValue> {
-        let versions = self.keys.get(key)?;
-        let newest = versions
-            .iter()
-            .rev()
-            .find(|change| change.kv.mod_revision <= revision)?;
+        let mut versions = self.keys.get(key)?.iter();
+        let newest = versions.rfind(|change| change.kv.mod_revision <= revision)?;
         (!newest.deleted).then_some(&newest.kv)
     }
 
     /// Returns whether the store had no keys at `revision`.
     pub fn is_empty_at(&self, revision: i64) -> bool {
-        self.keys
-            .keys()
-            .all(|key| self.get(key, revision).is_none())
+        self.keys_at(revision).next().is_none()
     }
 
     /// Returns the changes that a store at `revision` retains after a finished compaction to
@@ -73,10 +68,9 @@ impl Model {
         if request.revision > current {
             return Err(RequestError::FutureRev);
         }
-        let revision = if request.revision > 0 {
-            request.revision
-        } else {
-            current
+        let revision = match request.revision {
+            ..=0 => current,
+            revision => revision,
         };
         if revision < compacted {
             return Err(RequestError::Compacted);
@@ -121,17 +115,10 @@ impl Model {
     ) -> Result<pb::TxnResponse, RequestError> {
         let holds = |compare| self.holds_at(compare, current);
         let succeeded = request.compare.iter().all(holds);
-        let branch = if succeeded {
-            &request.success
-        } else {
-            &request.failure
-        };
-        let ranges = branch
-            .iter()
-            .filter_map(|operation| match &operation.request {
-                Some(Request::RequestRange(range)) => Some(self.range(range, current, compacted)),
-                _ => None,
-            });
+        let ranges = branch(request, succeeded).filter_map(|operation| match operation {
+            Request::RequestRange(range) => Some(self.range(range, current, compacted)),
+            _ => None,
+        });
         let responses = ranges.map(|range| {
             Ok(pb::ResponseOp {
                 response: Some(ResponseOf::ResponseRange(range?)),
@@ -152,12 +139,10 @@ impl Model {
 
     /// Returns the key-value pairs in a range at `revision`.
     fn range_at(&self, first: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
-        let from = self.keys.range(first.clone()..);
-        let keys = from
-            .map(|(key, _)| key)
-            .take_while(|key| in_range(first, end, key));
-        keys.filter_map(|key| self.get(key, revision).cloned())
-            .collect()
+        let from = self.keys.range(first.clone()..).map(|(key, _)| key);
+        let keys = from.take_while(|key| in_range(first, end, key));
+        let kvs = keys.filter_map(|key| self.get(key, revision));
+        kvs.cloned().collect()
     }
 
     /// Evaluates a transaction comparison at the current revision.
@@ -205,11 +190,8 @@ fn sort(request: &pb::RangeRequest, kvs: &mut [KeyValue]) {
 }
 
 fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
-    let ordering = match compare
-        .target_union
-        .as_ref()
-        .expect("a comparison has an operand")
-    {
+    let operand = compare.target_union.as_ref();
+    let ordering = match operand.expect("a comparison has an operand") {
         TargetUnion::Version(version) => kv.version.cmp(version),
         TargetUnion::CreateRevision(revision) => kv.create_revision.cmp(revision),
         TargetUnion::ModRevision(revision) => kv.mod_revision.cmp(revision),

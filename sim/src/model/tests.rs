@@ -2,47 +2,33 @@
 //! compaction and leases.
 
 use quorate_core::boundary::Response;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::response_op;
+use quorate_proto::etcdserverpb::compare::CompareResult;
+use quorate_proto::etcdserverpb::response_op::Response::ResponseRange;
 
+use super::requests::*;
 use super::*;
 
-fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..pb::PutRequest::default()
-    }
-}
-
-fn delete(key: &'static str, range_end: &'static str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        prev_kv: false,
-    }
-}
-
-fn range(key: &'static str, range_end: &'static str, revision: i64) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        revision,
-        ..pb::RangeRequest::default()
-    }
-}
-
-fn apply(model: &mut Model, fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Applied {
-    let mut request = pb::InternalRaftRequest::default();
-    fill(&mut request);
+fn apply(model: &mut Model, request: pb::InternalRaftRequest) -> Applied {
     model.apply_request(1, &request)
+}
+
+/// Returns the number of keys from `a` to `z` at `revision`.
+fn count_at(model: &Model, revision: i64) -> Result<i64, RequestError> {
+    let mut request = range("a", "z").range.unwrap();
+    request.revision = revision;
+    let response = model.range(&request, model.revision(), model.compacted());
+    response.map(|it| it.count)
+}
+
+fn keys_changed_from(model: &Model, revision: i64) -> Vec<&Bytes> {
+    let changes = model.changes_from(revision).iter();
+    changes.map(|change| &change.kv.key).collect()
 }
 
 fn populated_model() -> Model {
     let mut model = Model::new(2);
     for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
-        apply(&mut model, |request| request.put = Some(put(key, value))).unwrap();
+        apply(&mut model, put(key, value)).unwrap();
     }
     model
 }
@@ -62,122 +48,57 @@ fn versions_and_revisions_match_etcd() {
 #[test]
 fn empty_delete_creates_no_revision() {
     let mut model = populated_model();
-    apply(&mut model, |request| {
-        request.delete_range = Some(delete("x", ""))
-    })
-    .unwrap();
+    apply(&mut model, delete("x", "")).unwrap();
     assert_eq!(model.revision(), 4);
-    apply(&mut model, |request| {
-        request.delete_range = Some(delete("a", "z"))
-    })
-    .unwrap();
+    apply(&mut model, delete("a", "z")).unwrap();
     assert_eq!(model.revision(), 5);
-    let deleted: Vec<_> = model
-        .changes_from(5)
-        .iter()
-        .map(|change| &change.kv.key)
-        .collect();
-    assert_eq!(deleted, ["a", "b"]);
-    assert_eq!(model.range(&range("a", "z", 0), 5, -1).unwrap().count, 0);
-    assert_eq!(model.range(&range("a", "z", 4), 5, -1).unwrap().count, 2);
+    assert_eq!(keys_changed_from(&model, 5), ["a", "b"]);
+    assert_eq!((count_at(&model, 0), count_at(&model, 4)), (Ok(0), Ok(2)));
 }
 
 #[test]
 fn transaction_creates_one_revision_and_reads_its_own_writes() {
     let mut model = populated_model();
-    let compare = pb::Compare {
-        result: CompareResult::Equal as i32,
-        target: CompareTarget::Version as i32,
-        key: "a".into(),
-        target_union: Some(TargetUnion::Version(2)),
-        ..pb::Compare::default()
-    };
-    let operation = |request| pb::RequestOp {
-        request: Some(request),
-    };
-    let txn = pb::TxnRequest {
-        compare: vec![compare],
-        success: vec![
-            operation(Request::RequestRange(range("c", "", 0))),
-            operation(Request::RequestPut(put("c", "4"))),
-            operation(Request::RequestRange(range("c", "", 0))),
-        ],
-        failure: Vec::new(),
-    };
-    let Ok(Response::Txn(response)) = apply(&mut model, |request| request.txn = Some(txn)) else {
+    let compare = version_is("a", CompareResult::Equal, 2);
+    let success = [range("c", ""), put("c", "4"), range("c", "")];
+    let Ok(Response::Txn(response)) = apply(&mut model, txn(&[compare], &success, &[])) else {
         panic!("a transaction returns a transaction response");
     };
     assert!(response.succeeded);
     assert_eq!(response.header.unwrap().revision, 5);
-    let seen: Vec<_> = response
+    let seen = response
         .responses
         .iter()
-        .filter_map(|operation| match operation.response.as_ref()? {
-            response_op::Response::ResponseRange(range) => {
-                Some((range.header.as_ref()?.revision, range.count))
-            }
+        .filter_map(|it| match &it.response {
+            Some(ResponseRange(range)) => Some((range.header?.revision, range.count)),
             _ => None,
-        })
-        .collect();
-    assert_eq!(seen, [(4, 0), (5, 1)]);
+        });
+    assert_eq!(seen.collect::<Vec<_>>(), [(4, 0), (5, 1)]);
 }
 
 #[test]
 fn compaction_rejects_older_revisions() {
     let mut model = populated_model();
-    let compaction = |revision| pb::CompactionRequest {
-        revision,
-        physical: false,
-    };
-    let compact = |model: &mut Model, revision| {
-        apply(model, |request| {
-            request.compaction = Some(compaction(revision))
-        })
-        .map(drop)
-    };
-    assert_eq!(compact(&mut model, 9), Err(RequestError::FutureRev));
-    assert_eq!(compact(&mut model, 3), Ok(()));
-    assert_eq!(compact(&mut model, 3), Err(RequestError::Compacted));
-    let read = |revision| {
-        model
-            .range(&range("a", "", revision), 4, model.compacted())
-            .map(drop)
-    };
-    assert_eq!(read(2), Err(RequestError::Compacted));
-    assert_eq!(read(3), Ok(()));
-    assert_eq!(read(5), Err(RequestError::FutureRev));
+    assert_eq!(apply(&mut model, compact(9)), Err(RequestError::FutureRev));
+    apply(&mut model, compact(3)).unwrap();
+    assert_eq!(apply(&mut model, compact(3)), Err(RequestError::Compacted));
+    assert_eq!(count_at(&model, 2), Err(RequestError::Compacted));
+    assert_eq!(count_at(&model, 3), Ok(2));
+    assert_eq!(count_at(&model, 5), Err(RequestError::FutureRev));
 }
 
 #[test]
 fn lease_revocation_deletes_its_keys_in_one_revision() {
     let mut model = populated_model();
-    let grant = pb::LeaseGrantRequest { ttl: 1, id: 7 };
-    let granted = apply(&mut model, |request| request.lease_grant = Some(grant));
+    let granted = apply(&mut model, grant(7, 1));
     assert!(matches!(granted, Ok(Response::LeaseGrant(grant)) if grant.ttl == 2));
     for key in ["y", "x", "a"] {
-        let put = pb::PutRequest {
-            lease: 7,
-            ..put(key, "")
-        };
-        apply(&mut model, |request| request.put = Some(put)).unwrap();
+        apply(&mut model, put_with_lease(key, "", 7)).unwrap();
     }
-    apply(&mut model, |request| {
-        request.put = Some(put("a", "free again"))
-    })
-    .unwrap();
-    let revoke = pb::LeaseRevokeRequest { id: 7 };
-    apply(&mut model, |request| request.lease_revoke = Some(revoke)).unwrap();
-    let gone: Vec<_> = model
-        .changes_from(9)
-        .iter()
-        .map(|change| &change.kv.key)
-        .collect();
-    assert_eq!(gone, ["x", "y"]);
+    apply(&mut model, put("a", "detached")).unwrap();
+    apply(&mut model, revoke(7)).unwrap();
+    assert_eq!(keys_changed_from(&model, 9), ["x", "y"]);
     assert_eq!(model.revision(), 9);
-    let late = pb::PutRequest {
-        lease: 7,
-        ..put("z", "")
-    };
-    let rejected = apply(&mut model, |request| request.put = Some(late));
-    assert_eq!(rejected, Err(RequestError::LeaseNotFound));
+    let late = apply(&mut model, put_with_lease("z", "", 7));
+    assert_eq!(late, Err(RequestError::LeaseNotFound));
 }

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::{Change, Model, header};
+use super::{Change, Model, branch, header};
 
 /// The operations that a transaction will execute. All comparisons, including nested ones, are
 /// evaluated before the first operation runs.
@@ -58,15 +58,7 @@ impl Model {
 
     pub(super) fn plan_txn<'a>(&self, txn: &'a pb::TxnRequest) -> TxnPlan<'a> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
-        let branch = if succeeded {
-            &txn.success
-        } else {
-            &txn.failure
-        };
-        let requests = branch
-            .iter()
-            .filter_map(|operation| operation.request.as_ref());
-        let operations = requests.map(|request| match request {
+        let operations = branch(txn, succeeded).map(|request| match request {
             Request::RequestTxn(nested) => Operation::Nested(self.plan_txn(nested)),
             plain => Operation::Plain(plain),
         });
@@ -103,29 +95,22 @@ impl WriteTxn<'_> {
         let previous = self.model.get(&put.key, self.revision()).cloned();
         let old = previous.clone().unwrap_or_default();
         let revision = self.begin_revision();
-        let lease = if put.ignore_lease {
-            old.lease
-        } else {
-            put.lease
-        };
-        let kv = KeyValue {
+        let mut kv = KeyValue {
             key: put.key.clone(),
-            create_revision: if previous.is_some() {
-                old.create_revision
-            } else {
-                revision
-            },
+            create_revision: previous.as_ref().map_or(revision, |it| it.create_revision),
             mod_revision: revision,
             version: old.version + 1,
-            value: if put.ignore_value {
-                old.value
-            } else {
-                put.value.clone()
-            },
-            lease,
+            value: put.value.clone(),
+            lease: put.lease,
         };
+        if put.ignore_value {
+            kv.value = old.value;
+        }
+        if put.ignore_lease {
+            kv.lease = old.lease;
+        }
         self.detach(old.lease, &put.key);
-        if let Some(keys) = self.model.leases.get_mut(&lease) {
+        if let Some(keys) = self.model.leases.get_mut(&kv.lease) {
             keys.insert(put.key.clone());
         }
         self.record_change(Change {
@@ -204,9 +189,8 @@ impl WriteTxn<'_> {
     }
 
     fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        let response = self
-            .model
-            .range(request, self.revision(), self.model.compacted);
+        let model = &self.model;
+        let response = model.range(request, self.revision(), model.compacted);
         response.expect("the range was validated before the first write")
     }
 

@@ -17,6 +17,8 @@ use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
 use crate::member_map::MemberMap;
 
+const UNTRACKED: &str = "the member was not added to the checker";
+
 /// The Raft state that a member reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
@@ -32,12 +34,7 @@ pub struct Position {
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            term,
-            committed,
-            applied,
-            ..
-        } = self;
+        let (term, committed, applied) = (self.term, self.committed, self.applied);
         write!(
             f,
             "term {term}, commit index {committed}, applied index {applied}"
@@ -89,9 +86,7 @@ impl Raft {
     /// Creates the checker for a cluster of `voters`, whose entries up to `bootstrap_index` are
     /// committed from the start.
     pub fn new(voters: &[MemberId], bootstrap_index: u64) -> Self {
-        let members = voters
-            .iter()
-            .map(|&voter| (voter, TrackedMember::default()));
+        let members = voters.iter().map(|&id| (id, TrackedMember::default()));
         Self {
             members: members.collect(),
             bootstrap_index,
@@ -142,11 +137,8 @@ impl Raft {
     /// Describes how many of the voters at `index` have synced `entry`, which lacks a quorum.
     fn describe_replicas(&self, entry: &Entry, index: u64) -> &'static str {
         let voters = &self.history.at(index).voters;
-        match voters
-            .iter()
-            .filter(|it| self.has_synced(**it, entry))
-            .count()
-        {
+        let replicas = voters.iter().filter(|it| self.has_synced(**it, entry));
+        match replicas.count() {
             0 => "no voter",
             replicas if 2 * replicas == voters.len() => "only half of the voters",
             _ => "only a minority of the voters",
@@ -183,10 +175,7 @@ impl Raft {
         member: MemberId,
         write: &Write,
     ) -> Result<(), Violation> {
-        let tracked = self
-            .members
-            .get_mut(&member)
-            .expect("the member is tracked");
+        let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         let (before, shadow) = (tracked.shadow.write_last.0, &mut tracked.shadow);
         facts.expect("contract.output", write.number.0 == before + 1, || {
             format!(
@@ -198,17 +187,14 @@ impl Raft {
         if let Some(first) = write.entries.first() {
             let committed = tracked.position.committed;
             let is_unchanged = shadow.memory.entry(first.index) == Some(first);
-            facts.expect(
-                "raft.committed-immutable",
-                first.index > committed || is_unchanged,
-                || {
-                    format!(
-                        "{} overwrote entry {}, but its commit index was already {committed}",
-                        show::member(member),
-                        first.index
-                    )
-                },
-            )?;
+            let is_allowed = first.index > committed || is_unchanged;
+            facts.expect("raft.committed-immutable", is_allowed, || {
+                format!(
+                    "{} overwrote entry {}, but its commit index was already {committed}",
+                    show::member(member),
+                    first.index
+                )
+            })?;
         }
         let restored = (write.install.as_ref().zip(write.snapshot.as_ref()))
             .map(|(_, record)| log_ending_at(&self.entries, record.index.0, record.term.0));
@@ -221,41 +207,32 @@ impl Raft {
             )
         })?;
         for entry in &write.entries {
-            let before = shadow
-                .memory
-                .term(entry.index - 1)
-                .expect("the log has no gaps");
+            let before = shadow.memory.term(entry.index - 1).expect("no gaps");
             let known = self.entries.entry((entry.index, entry.term));
             let known = known.or_insert_with(|| (entry.clone(), before));
-            facts.expect(
-                "raft.log-matching",
-                *known == (entry.clone(), before),
-                || {
-                    let how = match known.1 {
-                        term if term == before => "the contents differ".to_owned(),
-                        term => format!(
-                            "the previous entry has term {before} here and term {term} there"
-                        ),
-                    };
-                    format!(
-                        "{} wrote entry {} in term {}, which conflicts with an earlier copy that \
-                         has the same index and term: {how}",
-                        show::member(member),
-                        entry.index,
-                        entry.term
-                    )
-                },
-            )?;
+            let matches = (&known.0, known.1) == (entry, before);
+            facts.expect("raft.log-matching", matches, || {
+                let how = match known.1 {
+                    term if term == before => "the contents differ".to_owned(),
+                    term => {
+                        format!("the previous entry has term {before} here and term {term} there")
+                    }
+                };
+                format!(
+                    "{} wrote entry {} in term {}, which conflicts with an earlier copy that \
+                     has the same index and term: {how}",
+                    show::member(member),
+                    entry.index,
+                    entry.term
+                )
+            })?;
         }
         Ok(())
     }
 
     /// Records that a member's WAL writes up to and including `number` are durable.
     pub fn on_written(&mut self, member: MemberId, number: WriteNumber) {
-        let tracked = self
-            .members
-            .get_mut(&member)
-            .expect("the member is tracked");
+        let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         tracked.shadow.written(number);
         tracked.max_durable_index = tracked.max_durable_index.max(tracked.shadow.durable.last());
     }
@@ -293,14 +270,11 @@ impl Raft {
         leader: MemberId,
         learner: MemberId,
     ) -> Result<(), Violation> {
-        let TrackedMember {
-            shadow,
-            known_durable,
-            ..
-        } = &self.members[&leader];
+        let tracked = &self.members[&leader];
+        let (shadow, known_durable) = (&tracked.shadow, tracked.known_durable);
         // Entries that a pending write truncates do not count toward the leader's log.
         let is_kept = |index: &u64| shadow.durable.term(*index) == shadow.memory.term(*index);
-        let leader_index = (0..=*known_durable).rev().find(is_kept).unwrap_or(0);
+        let leader_index = (0..=known_durable).rev().find(is_kept).unwrap_or(0);
         let learner_index = self.members[&learner].max_durable_index;
         promotion::check_accepted(facts, leader, learner, leader_index, learner_index)
     }
@@ -325,15 +299,11 @@ impl Raft {
                 Ok(MessageType::MsgVote) => "itself".to_owned(),
                 _ => show::member(MemberId(message.to)),
             };
-            let stored = match vote {
-                0 => "no vote".to_owned(),
-                _ => format!("a vote for {}", show::member(MemberId(vote))),
-            };
             format!(
-                "{} cast a vote {how}: it voted for {candidate} in term {}, but its disk has term \
-                 {term} and {stored}",
+                "{} cast a vote {how}: it voted for {candidate} in term {}, but its disk has {}",
                 show::member(from),
-                message.term
+                message.term,
+                show::term_and_vote(&shadow.hard_state)
             )
         };
         match message.kind() {
@@ -413,10 +383,7 @@ impl Raft {
         member: MemberId,
         position: Position,
     ) -> Result<(), Violation> {
-        let tracked = self
-            .members
-            .get_mut(&member)
-            .expect("the member is tracked");
+        let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         if std::mem::take(&mut tracked.just_restarted) {
             tracked.applied_at_restart = position.applied;
         }
@@ -428,11 +395,8 @@ impl Raft {
             && position.applied <= position.committed.max(tracked.applied_at_restart)
             && position.committed <= last;
         facts.expect("raft.monotone", is_monotonic, || {
-            format!(
-                "{} {}",
-                show::member(member),
-                describe_regression(before, position, last)
-            )
+            let regression = describe_regression(before, position, last);
+            format!("{} {regression}", show::member(member))
         })?;
         tracked.known_durable = tracked.shadow.durable.last();
         if position.committed > before.committed {
@@ -454,15 +418,9 @@ impl Raft {
         ledger: &Ledger,
         member: MemberId,
     ) -> Result<(), Violation> {
-        let TrackedMember {
-            position, shadow, ..
-        } = &self.members[&member];
-        let earlier = |term: &u64| *term < position.term;
-        let index = self
-            .commit_terms
-            .iter()
-            .rposition(earlier)
-            .map_or(0, |position_in_log| position_in_log as u64 + 1);
+        let (position, shadow) = (self.position(member), self.shadow(member));
+        let last_earlier = self.commit_terms.iter().rposition(|it| *it < position.term);
+        let index = last_earlier.map_or(0, |offset| offset as u64 + 1);
         let newest = ledger.get(index).map(|committed| &committed.entry);
         let complete = newest.is_none_or(|entry| shadow.memory.entry(index) == Some(entry));
         facts.expect("raft.leader-completeness", complete, || {
@@ -482,19 +440,12 @@ impl Raft {
         member: MemberId,
         before: Position,
     ) -> Result<(), Violation> {
-        let TrackedMember {
-            position, shadow, ..
-        } = &self.members[&member];
+        let (position, log) = (self.position(member), &self.members[&member].shadow.memory);
         if position.committed > ledger.last().max(self.bootstrap_index) {
-            commitment::check_first_commit(facts, member, &shadow.memory, before, *position)?;
+            commitment::check_first_commit(facts, member, log, before, position)?;
         }
         for index in before.committed + 1..=position.committed {
-            let tracked = &self.members[&member];
-            let entry = tracked
-                .shadow
-                .memory
-                .entry(index)
-                .expect("the commit index is within the log");
+            let entry = log.entry(index).expect("the log has the entry");
             if let Some(known) = ledger.get(index) {
                 facts.expect("raft.committed-immutable", known.entry == *entry, || {
                     let (here, there) = (entry.term, known.entry.term);
@@ -524,7 +475,7 @@ impl Raft {
                 self.applied_before_commit.push(before.applied);
                 // The leader may have seen a higher term since it committed, so prefer its previous
                 // term.
-                let as_leader = if before.leads { before } else { *position };
+                let as_leader = if before.leads { before } else { position };
                 self.commit_terms.push(as_leader.term);
                 ledger.push(entry);
             }
@@ -534,10 +485,7 @@ impl Raft {
 
     /// Records that a member's process has stopped, so it is no longer a leader.
     pub fn on_stop(&mut self, member: MemberId) {
-        let tracked = self
-            .members
-            .get_mut(&member)
-            .expect("the member is tracked");
+        let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         tracked.position.leads = false;
     }
 
@@ -550,10 +498,7 @@ impl Raft {
         member: MemberId,
         found: &RecoveredLog<'_>,
     ) -> Result<(), Violation> {
-        let tracked = self
-            .members
-            .get_mut(&member)
-            .expect("the member is tracked");
+        let tracked = self.members.get_mut(&member).expect(UNTRACKED);
         facts.expect("durable.recovered", found.base <= ledger.last(), || {
             let (base, last) = (found.base, ledger.last());
             format!(

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use quorate_core::boundary::Response;
 use quorate_core::checkpoint::{self, Contents, DatabaseError, Loaded};
 use quorate_core::mvcc::{Row, Store};
-use quorate_core::types::{Index, MemberId, Term};
-use quorate_proto::{decode, etcdserverpb as pb};
+use quorate_core::types::MemberId;
 
 use super::ledger::Ledger;
 use super::members::{Members, MembershipHistory};
@@ -81,40 +80,29 @@ impl CheckpointChecker {
     ) -> Result<(), Violation> {
         check_rows(facts, ledger, member, index, &rows)?;
         check_members(facts, history, member, index, &contents)?;
-        let term = ledger
-            .get(index)
-            .map_or(0, |committed| committed.entry.term);
-        let recorded = (contents.consistent_index, contents.term);
-        facts.expect(
-            "snapshot.content",
-            recorded == (Index(index), Term(term)),
-            || {
-                let how = match recorded.0.0.cmp(&index) {
-                    Ordering::Less => "an earlier index",
-                    Ordering::Equal => "a different term",
-                    Ordering::Greater => "a later index",
-                };
-                format!(
-                    "{} recorded {how} in a checkpoint than its data has: the data is at index \
-                     {index} (term {term}), but the checkpoint says index {} (term {})",
-                    show::member(member),
-                    recorded.0.0,
-                    recorded.1.0
-                )
-            },
-        )?;
+        let term = ledger.get(index).map_or(0, |it| it.entry.term);
+        let (found_index, found_term) = (contents.consistent_index.0, contents.term.0);
+        let is_same = (found_index, found_term) == (index, term);
+        facts.expect("snapshot.content", is_same, || {
+            let how = match found_index.cmp(&index) {
+                Ordering::Less => "an earlier index",
+                Ordering::Equal => "a different term",
+                Ordering::Greater => "a later index",
+            };
+            format!(
+                "{} recorded {how} in a checkpoint than its data has: the data is at index {index} \
+                 (term {term}), but the checkpoint says index {found_index} (term {found_term})",
+                show::member(member)
+            )
+        })?;
         let rules = ledger.model().auth_at(index);
         auth::check_stored(facts, member, index, &contents.auth, rules)?;
         let leases: BTreeMap<_, _> = contents.leases.iter().map(|it| (it.id, it.ttl)).collect();
         let expected = leases_at(ledger, index);
         facts.expect("snapshot.content", leases == expected, || {
-            let [leases, expected] = [&leases, &expected].map(|leases| {
-                show::list(
-                    leases
-                        .iter()
-                        .map(|(id, ttl)| format!("lease {id} with TTL {ttl} s")),
-                )
-            });
+            let show_lease = |(id, ttl)| format!("lease {id} with TTL {ttl} s");
+            let [leases, expected] =
+                [&leases, &expected].map(|it| show::list(it.iter().map(show_lease)));
             format!(
                 "{} has the wrong leases in its checkpoint at index {index}: {leases}, but the \
                  committed log gives {expected}",
@@ -139,10 +127,8 @@ impl CheckpointChecker {
             finished_compact: None, // Each member compacts at its own pace.
             ..contents
         };
-        let first = self
-            .first_by_index
-            .entry(index)
-            .or_insert_with(|| contents.clone());
+        let first = self.first_by_index.entry(index);
+        let first = first.or_insert_with(|| contents.clone());
         facts.expect("snapshot.content", *first == contents, || {
             format!(
                 "{} has different metadata than an earlier checkpoint at the same index {index}: \
@@ -160,8 +146,7 @@ impl CheckpointChecker {
             if committed.applied.is_none() {
                 continue;
             }
-            let request = decode::<pb::InternalRaftRequest>(committed.entry.payload());
-            let request = request.expect("an applied entry holds a request");
+            let request = committed.request();
             let version = request.cluster_version_set;
             let version = version.map(|set| MetadataUpdate::Version(set.ver));
             let attributes = request.cluster_member_attr_set.map(|set| {
@@ -190,33 +175,27 @@ impl CheckpointChecker {
                 MetadataUpdate::Attributes(member, value) => _ = names.insert(*member, value),
             }
         }
-        facts.expect(
-            "snapshot.content",
-            contents.cluster_version.as_ref() == version
-                && contents.finished_compact == contents.scheduled_compact,
-            || {
-                let found = contents.cluster_version.as_ref();
-                if found == version {
-                    return format!(
-                        "{} has an unfinished compaction in its checkpoint at index {index}",
-                        show::member(member)
-                    );
-                }
-                let [found, version] = [found, version].map(|it| it.map_or("none", String::as_str));
-                format!(
-                    "{} has the wrong cluster version in its checkpoint at index {index}: \
-                     {found}, but the committed log gives {version}",
-                    show::member(member)
-                )
-            },
-        )?;
+        let found = contents.cluster_version.as_ref();
+        let is_compacted = contents.finished_compact == contents.scheduled_compact;
+        facts.expect("snapshot.content", found == version && is_compacted, || {
+            let member = show::member(member);
+            if found == version {
+                return format!(
+                    "{member} has an unfinished compaction in its checkpoint at index {index}"
+                );
+            }
+            let [found, version] = [found, version].map(|it| it.map_or("none", String::as_str));
+            format!(
+                "{member} has the wrong cluster version in its checkpoint at index {index}: \
+                 {found}, but the committed log gives {version}"
+            )
+        })?;
         // Skip members that have published no attributes: initial members know each other's names
         // from their configuration.
-        let mut mismatches = contents.members.iter().filter(|it| {
+        let wrong = contents.members.iter().find(|it| {
             let value = names.get(&it.id);
             value.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
         });
-        let wrong = mismatches.next();
         facts.expect("snapshot.content", wrong.is_none(), || {
             let wrong = wrong.expect("only a wrong record fails the check");
             let (name, urls) = names[&wrong.id];
@@ -256,31 +235,23 @@ fn check_rows(
     let mut pairs = rows.iter().map(|row| (row, kept.next()));
     let wrong = pairs.find(|(row, change)| change.is_none_or(|change| !is_as_written(row, change)));
     let missing = kept.next();
-    facts.expect(
-        "snapshot.rows",
-        wrong.is_none() && missing.is_none(),
-        || {
-            let problem = match (wrong, missing) {
-                (Some((row, Some((.., change)))), _) => format!(
-                    "it has {} in place of {change}{}",
-                    show_row(row),
-                    row_difference(row, change)
-                ),
-                (Some((row, None)), _) => format!("it should not contain {}", show_row(row)),
-                (None, missing) => format!(
-                    "it lacks {}",
-                    missing
-                        .expect("the check failed without a wrong row, so a row is missing")
-                        .2
-                ),
-            };
-            format!(
-                "{} has the wrong key history in its checkpoint at index {index} ({}): {problem}",
-                show::member(member),
-                show::compaction(compacted)
-            )
-        },
-    )
+    let is_exact = wrong.is_none() && missing.is_none();
+    facts.expect("snapshot.rows", is_exact, || {
+        let problem = match (wrong, missing) {
+            (Some((row, Some((.., change)))), _) => format!(
+                "it has {} in place of {change}{}",
+                show_row(row),
+                row_difference(row, change)
+            ),
+            (Some((row, None)), _) => format!("it should not contain {}", show_row(row)),
+            (None, missing) => format!("it lacks {}", missing.expect("a row is missing").2),
+        };
+        format!(
+            "{} has the wrong key history in its checkpoint at index {index} ({}): {problem}",
+            show::member(member),
+            show::compaction(compacted)
+        )
+    })
 }
 
 fn check_members(
@@ -297,29 +268,18 @@ fn check_members(
     };
     let listed = Members::new(of(false), of(true));
     history.check(facts, member, index, &listed)?;
-    configuration::check(
-        facts,
-        member,
-        index,
-        &contents.conf_state,
-        &history.known_at(index),
-    )
+    let expected = history.known_at(index);
+    configuration::check(facts, member, index, &contents.conf_state, &expected)
 }
 
 /// Returns the ID and TTL of each lease that exists after the entry at `index`.
 fn leases_at(ledger: &Ledger, index: u64) -> BTreeMap<i64, i64> {
     let mut leases = BTreeMap::new();
     for committed in (1..=index).map_while(|index| ledger.get(index)) {
-        match &committed.applied {
-            Some((_, Ok(Response::LeaseGrant(granted)))) => {
-                leases.insert(granted.id, granted.ttl);
-            }
-            Some((_, Ok(Response::LeaseRevoke(_)))) => {
-                leases.remove(
-                    &committed
-                        .revoked()
-                        .expect("a revoke response comes from a revoke request"),
-                );
+        match committed.response() {
+            Some(Response::LeaseGrant(granted)) => _ = leases.insert(granted.id, granted.ttl),
+            Some(Response::LeaseRevoke(_)) => {
+                leases.remove(&committed.revoked().expect("the entry revokes a lease"));
             }
             _ => {}
         }

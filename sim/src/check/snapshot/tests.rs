@@ -1,51 +1,28 @@
 //! Tests that the checkpoint checker detects wrong, damaged and inconsistent checkpoints.
 
-use prost::Message as _;
 use quorate_core::checkpoint::{DATABASE, Job, MemberRecord, STORAGE_VERSION};
 use quorate_core::disk::{Disk as _, DiskFile as _};
-use quorate_core::types::LeaseId;
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::types::{Index, Revision, Term};
 use quorate_proto::leasepb::Lease;
 use quorate_proto::membershippb;
-use quorate_proto::raftpb::{ConfState, Entry};
+use quorate_proto::raftpb::ConfState;
 
 use super::*;
+use crate::check::fixtures::*;
 use crate::disk::{DiskFaults, SimDisk};
-use crate::model::Model;
 use crate::random::{Purpose, Stream};
-
-const A: MemberId = MemberId(1);
 
 /// Returns a ledger that grants a lease and attaches a key to it, and the matching store.
 fn ledger_and_store() -> (Ledger, Store) {
-    let mut ledger = Ledger::new(Model::new(1));
-    let grant = pb::InternalRaftRequest {
-        lease_grant: Some(pb::LeaseGrantRequest { id: 7, ttl: 9 }),
-        ..Default::default()
-    };
-    let put = pb::InternalRaftRequest {
-        put: Some(pb::PutRequest {
-            key: "k".into(),
-            value: "v".into(),
-            lease: 7,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    for (index, request) in [(1, grant), (2, put)] {
-        ledger.push(Entry::normal(3, index, request.encode_to_vec().into()));
-    }
     let mut store = Store::new();
-    let mut write = store.begin();
-    write.put(b"k", b"v", LeaseId(7));
-    write.end();
-    (ledger, store)
+    store_put(&mut store, "k", "v", 7);
+    (ledger_of([grant(7, 9), put_with_lease("k", "v", 7)]), store)
 }
 
 fn contents() -> Contents {
     Contents {
         consistent_index: Index(2),
-        term: Term(3),
+        term: Term(1),
         conf_state: ConfState::simple(vec![1], vec![]),
         storage_version: Some(STORAGE_VERSION.to_owned()),
         members: vec![MemberRecord {
@@ -69,50 +46,33 @@ fn encode_checkpoint(contents: &Contents, store: &Store) -> Bytes {
     disk.open(DATABASE).unwrap().read().unwrap()
 }
 
+/// Checks a checkpoint at `index` that holds [`contents`] with `change` applied.
 fn check(
     checker: &mut CheckpointChecker,
     index: u64,
-    contents: &Contents,
+    change: fn(&mut Contents),
 ) -> Result<(), Violation> {
     let (ledger, store) = ledger_and_store();
-    let history = MembershipHistory::new(&[A]);
-    let encoded = encode_checkpoint(contents, &store);
-    let ground_truth = (&ledger, &history);
+    let mut contents = contents();
+    change(&mut contents);
+    let encoded = encode_checkpoint(&contents, &store);
+    let ground_truth = (&ledger, &MembershipHistory::new(&[A]));
     checker.check(&mut Facts::new(), ground_truth, A, index, encoded)
 }
 
 #[test]
 fn accepts_checkpoint_that_matches_the_log() {
-    check(&mut CheckpointChecker::default(), 2, &contents()).unwrap();
+    check(&mut CheckpointChecker::default(), 2, |_| {}).unwrap();
 }
 
 #[test]
 fn detects_wrong_index_or_contents() {
-    let property = |index, contents: Contents| {
-        let checked = check(&mut CheckpointChecker::default(), index, &contents);
-        checked.unwrap_err().property
-    };
-    assert_eq!(property(1, contents()), "state.revision");
-    let another = Contents {
-        consistent_index: Index(1),
-        ..contents()
-    };
-    assert_eq!(property(2, another), "snapshot.content");
-    let without_leases = Contents {
-        leases: Vec::new(),
-        ..contents()
-    };
-    assert_eq!(property(2, without_leases), "snapshot.content");
-    let without_members = Contents {
-        members: Vec::new(),
-        ..contents()
-    };
-    assert_eq!(property(2, without_members), "raft.members");
-    let wrong_conf_state = Contents {
-        conf_state: ConfState::simple(vec![1, 2], vec![]),
-        ..contents()
-    };
-    assert_eq!(property(2, wrong_conf_state), "raft.conf-state");
+    let at = |index, change| violated(check(&mut CheckpointChecker::default(), index, change));
+    assert_eq!(at(1, |_| {}), "state.revision");
+    assert_eq!(at(2, |it| it.consistent_index.0 = 1), "snapshot.content");
+    assert_eq!(at(2, |it| it.leases.clear()), "snapshot.content");
+    assert_eq!(at(2, |it| it.members.clear()), "raft.members");
+    assert_eq!(at(2, |it| it.conf_state.voters.push(2)), "raft.conf-state");
 }
 
 #[test]
@@ -124,20 +84,18 @@ fn detects_damaged_checkpoint() {
     let ground_truth = (&ledger, &MembershipHistory::new(&[A]));
     let checked =
         CheckpointChecker::default().check(&mut Facts::new(), ground_truth, A, 2, bytes.into());
-    assert_eq!(checked.unwrap_err().property, "snapshot.content");
+    assert_eq!(violated(checked), "snapshot.content");
 }
 
 #[test]
 fn detects_differing_checkpoints_at_one_index() {
     let mut checker = CheckpointChecker::default();
-    check(&mut checker, 2, &contents()).unwrap();
-    check(&mut checker, 2, &contents()).unwrap();
-    let another = Contents {
-        cluster_version: Some("3.7.0".to_owned()),
-        ..contents()
-    };
-    let checked = check(&mut checker, 2, &another);
-    assert_eq!(checked.unwrap_err().property, "snapshot.content");
+    check(&mut checker, 2, |_| {}).unwrap();
+    check(&mut checker, 2, |_| {}).unwrap();
+    let checked = check(&mut checker, 2, |it| {
+        it.cluster_version = Some("3.7.0".to_owned())
+    });
+    assert_eq!(violated(checked), "snapshot.content");
 }
 
 #[test]
@@ -153,12 +111,11 @@ fn detects_wrong_cluster_version_or_member_attributes() {
             client_urls: vec!["http://m1".to_owned()],
         }),
     };
-    let request = pb::InternalRaftRequest {
-        cluster_version_set: Some(version),
-        cluster_member_attr_set: Some(attributes),
-        ..Default::default()
-    };
-    ledger.push(Entry::normal(3, 3, request.encode_to_vec().into()));
+    let update = request(|it| {
+        it.cluster_version_set = Some(version);
+        it.cluster_member_attr_set = Some(attributes);
+    });
+    commit(&mut ledger, update);
     let history = MembershipHistory::new(&[A]);
     let check = |change: fn(&mut Contents)| {
         let mut contents = Contents {
@@ -184,43 +141,14 @@ fn detects_wrong_cluster_version_or_member_attributes() {
 /// Returns a ledger and its checkpoint rows after putting `k` twice, deleting `k`, putting `l`, and
 /// compacting to `revision`.
 fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
-    let mut ledger = Ledger::new(Model::new(1));
-    let put = |key: &'static str| pb::InternalRaftRequest {
-        put: Some(pb::PutRequest {
-            key: key.into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    let delete = pb::InternalRaftRequest {
-        delete_range: Some(pb::DeleteRangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    let compaction = pb::InternalRaftRequest {
-        compaction: Some(pb::CompactionRequest {
-            revision,
-            physical: false,
-        }),
-        ..Default::default()
-    };
-    for (index, request) in (1..).zip([put("k"), put("k"), delete, put("l"), compaction]) {
-        ledger.push(Entry::normal(1, index, request.encode_to_vec().into()));
-    }
+    let mut ledger = ledger_of([put("k", ""), put("k", ""), delete("k", ""), put("l", "")]);
+    commit(&mut ledger, compact(revision));
     let mut store = Store::new();
-    for key in ["k", "k", "", "l"] {
-        let mut write = store.begin();
-        match key {
-            "" => _ = write.delete_range(b"k", &[], |_, _| {}),
-            key => _ = write.put(key.as_bytes(), b"", LeaseId(0)),
-        }
-        write.end();
-    }
-    store
-        .compact(quorate_core::types::Revision(revision))
-        .unwrap();
+    store_put(&mut store, "k", "", 0);
+    store_put(&mut store, "k", "", 0);
+    store_delete(&mut store, &["k"]);
+    store_put(&mut store, "l", "", 0);
+    store.compact(Revision(revision)).unwrap();
     while !store.compact_step(usize::MAX) {}
     let loaded = checkpoint::load(encode_checkpoint(&contents(), &store)).unwrap();
     (ledger, loaded.rows.map(Result::unwrap).collect())

@@ -9,7 +9,7 @@ use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Applied, Auth, Permitted, ROOT, User, insert_new};
+use super::{Applied, Auth, Changed, Permitted, ROOT, User, insert_new};
 
 impl Auth {
     /// Returns the response to an auth request that changes no state, or `None` for any other
@@ -82,7 +82,7 @@ impl Auth {
         is_allowed.then_some(()).ok_or(RequestError::AuthFailed)
     }
 
-    pub(super) fn add_user(&mut self, add: &pb::AuthUserAddRequest) -> Result<bool, RequestError> {
+    pub(super) fn add_user(&mut self, add: &pb::AuthUserAddRequest) -> Changed {
         let no_password = add.options.is_some_and(|options| options.no_password);
         let exists = self.users.contains_key(&add.name);
         let password = match no_password || exists || add.name.is_empty() {
@@ -102,7 +102,7 @@ impl Auth {
     pub(super) fn change_password(
         &mut self,
         change: &pb::AuthUserChangePasswordRequest,
-    ) -> Result<bool, RequestError> {
+    ) -> Changed {
         let user = self.users.get_mut(&change.name);
         let user = user.ok_or(RequestError::UserNotFound)?;
         if !user.no_password {

@@ -56,6 +56,8 @@ pub struct AuthCaller<'a> {
 /// The keys attached to each lease.
 type Leases = BTreeMap<i64, BTreeSet<Bytes>>;
 type Permitted = Result<(), RequestError>;
+/// The result of a request that modifies users or roles: whether it changed the auth state.
+type Changed = Result<bool, RequestError>;
 
 impl Default for Auth {
     fn default() -> Self {
@@ -268,10 +270,8 @@ impl Auth {
             return Some(response);
         }
         if request.auth_enable.is_some() {
-            return Some(
-                self.enable()
-                    .map(|()| Response::AuthChanged(response_header)),
-            );
+            let response = Response::AuthChanged(response_header);
+            return Some(self.enable().map(|()| response));
         }
         let changed = self.apply_change(request)?;
         if changed == Ok(true) {
@@ -293,10 +293,7 @@ impl Auth {
 
     /// Applies a request that disables auth or modifies users or roles, and returns whether the
     /// state changed. Returns `None` for any other request.
-    fn apply_change(
-        &mut self,
-        request: &pb::InternalRaftRequest,
-    ) -> Option<Result<bool, RequestError>> {
+    fn apply_change(&mut self, request: &pb::InternalRaftRequest) -> Option<Changed> {
         if request.auth_disable.is_some() {
             return Some(Ok(std::mem::take(&mut self.enabled)));
         }
@@ -307,12 +304,8 @@ impl Auth {
             return Some(self.change_password(change));
         }
         if let Some(add) = &request.auth_role_add {
-            return Some(insert_new(
-                &mut self.roles,
-                &add.name,
-                Vec::new(),
-                (RequestError::RoleEmpty, RequestError::RoleAlreadyExist),
-            ));
+            let errors = (RequestError::RoleEmpty, RequestError::RoleAlreadyExist);
+            return Some(insert_new(&mut self.roles, &add.name, Vec::new(), errors));
         }
         if let Some(delete) = &request.auth_user_delete {
             return Some(self.delete_user(&delete.name));
@@ -333,7 +326,7 @@ impl Auth {
         Some(self.revoke_permission(revoke))
     }
 
-    fn delete_user(&mut self, name: &str) -> Result<bool, RequestError> {
+    fn delete_user(&mut self, name: &str) -> Changed {
         if self.enabled && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
@@ -341,7 +334,7 @@ impl Auth {
         removed.map(|_| true).ok_or(RequestError::UserNotFound)
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<bool, RequestError> {
+    fn delete_role(&mut self, name: &str) -> Changed {
         if self.enabled && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
@@ -353,7 +346,7 @@ impl Auth {
     }
 
     /// Grants a role to a user. The `root` role can be granted without being created first.
-    fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, RequestError> {
+    fn grant_role(&mut self, user: &str, role: &str) -> Changed {
         let user = self.users.get_mut(user);
         let roles = &mut user.ok_or(RequestError::UserNotFound)?.roles;
         if role != ROOT && !self.roles.contains_key(role) {
@@ -362,7 +355,7 @@ impl Auth {
         Ok(roles.insert(role.to_owned()))
     }
 
-    fn revoke_role(&mut self, user: &str, role: &str) -> Result<bool, RequestError> {
+    fn revoke_role(&mut self, user: &str, role: &str) -> Changed {
         if self.enabled && user == ROOT && role == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
@@ -375,10 +368,7 @@ impl Auth {
     /// Grants a permission to a role. Only the first existing permission with the same start key
     /// can be updated, and only if its range end also matches. Otherwise, the new permission is
     /// added after those with that key.
-    fn grant_permission(
-        &mut self,
-        grant: &pb::AuthRoleGrantPermissionRequest,
-    ) -> Result<bool, RequestError> {
+    fn grant_permission(&mut self, grant: &pb::AuthRoleGrantPermissionRequest) -> Changed {
         let permission = grant.perm.clone();
         let permission = permission.ok_or(RequestError::PermissionNotGiven)?;
         let is_range = permission.range_end.is_empty()
@@ -400,10 +390,7 @@ impl Auth {
         Ok(true)
     }
 
-    fn revoke_permission(
-        &mut self,
-        revoke: &pb::AuthRoleRevokePermissionRequest,
-    ) -> Result<bool, RequestError> {
+    fn revoke_permission(&mut self, revoke: &pb::AuthRoleRevokePermissionRequest) -> Changed {
         let permissions = self.roles.get_mut(&revoke.role);
         let permissions = permissions.ok_or(RequestError::RoleNotFound)?;
         let before = permissions.len();
@@ -456,7 +443,7 @@ fn insert_new<T>(
     name: &str,
     new: T,
     (empty, exists): (RequestError, RequestError),
-) -> Result<bool, RequestError> {
+) -> Changed {
     if name.is_empty() {
         return Err(empty);
     }
@@ -520,15 +507,12 @@ mod tests {
             user: "ann",
             revision: 1,
         };
-        let reads = |key: &str, end: &str| {
-            auth.permits(ann, key.as_bytes(), end.as_bytes(), false)
-                .is_ok()
-        };
-        assert!(reads("a", "") && reads("a", "f") && reads("e", ""));
-        assert!(!reads("a", "g") && !reads("f", "") && !reads("a", "\0"));
+        let reads = |key: &[u8], end: &[u8]| auth.permits(ann, key, end, false).is_ok();
+        assert!(reads(b"a", b"") && reads(b"a", b"f") && reads(b"e", b""));
+        assert!(!reads(b"a", b"g") && !reads(b"f", b"") && !reads(b"a", b"\0"));
         assert!(
-            reads("e", "b"),
-            "only the start key of an inverted range is checked"
+            reads(b"e", b"b"),
+            "an inverted range needs only its start key"
         );
         let writes = |key: &str, end: &str| auth.permits(ann, key.as_bytes(), end.as_bytes(), true);
         assert_eq!(writes("c", ""), Ok(()));

@@ -11,12 +11,15 @@
 //! observed, and it can still be given an earlier revision then. Equivalent indeterminate writes
 //! are interchangeable, so only one of them is tried.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+mod candidates;
+
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 
-use super::compile::{Action, ActionResult, Compiled, Completed, Condition};
-use super::state::{ABSENT, State};
+use super::compile::{ABSENT, Action, ActionResult, Compiled, Completed, Condition};
+use super::state::State;
 use super::{CheckStats, HistoryError};
+use candidates::Requirement;
 
 /// The maximum number of indeterminate writes that may be assumed to explain one response.
 const ASSUMED_WRITES_MAX: u32 = 8;
@@ -34,14 +37,6 @@ struct Writers {
     swaps: Vec<u32>,
     /// Unconditional deletes of only this key.
     deletions: Vec<u32>,
-}
-
-/// A condition that a key must satisfy for a response to match.
-#[derive(Clone, Copy, Debug)]
-enum Requirement {
-    Is(Condition),
-    /// The key must change from its current state, in any way.
-    Different,
 }
 
 /// A description of why a response does not match a state.
@@ -125,11 +120,9 @@ impl<'a> GroupSearch<'a> {
         };
         for (number, write) in (0..).zip(&compiled.indeterminate) {
             let request = &write.request;
-            for action in request.success.iter().chain(&request.failure) {
-                let value = match action {
-                    Action::Put { value, .. } => *value,
-                    Action::Delete(_) => ABSENT,
-                    Action::Get(_) => continue,
+            for action in request.actions() {
+                let Some(value) = action.written_value() else {
+                    continue;
                 };
                 let keys = action.keys();
                 if keys.is_empty() || group.keys.binary_search(&keys.start).is_err() {
@@ -172,10 +165,8 @@ impl<'a> GroupSearch<'a> {
         completed: &[&Completed],
         states_max: &mut usize,
     ) -> Result<State, HistoryError> {
-        let mut states = vec![State::new(
-            self.keys.len(),
-            self.compiled.indeterminate.len(),
-        )];
+        let write_count = self.compiled.indeterminate.len();
+        let mut states = vec![State::new(self.keys.len(), write_count)];
         for it in completed {
             let operation = it.request.operation;
             let mut next = Vec::with_capacity(states.len());
@@ -227,11 +218,9 @@ impl<'a> GroupSearch<'a> {
         depth_left: u32,
         into: &mut Vec<State>,
     ) {
-        for (write_id, write_revision) in self.candidates(
-            state,
-            &self.requirements(state, completed),
-            completed.revision,
-        ) {
+        let requirements = self.requirements(state, completed);
+        let candidates = self.candidates(state, &requirements, completed.revision);
+        for (write_id, write_revision) in candidates {
             if depth_left == 0 || self.steps > self.steps_max {
                 self.hit_limit = true;
                 return;
@@ -286,210 +275,6 @@ impl<'a> GroupSearch<'a> {
         states
     }
 
-    /// Returns the keys that may have to change for the response to match `state`, each with its
-    /// requirement.
-    fn requirements(&self, state: &State, completed: &Completed) -> Vec<(usize, Requirement)> {
-        let mut requirements = Vec::new();
-        let mut is_exact = BTreeSet::new();
-        let mut need = |index: usize, condition: Condition| {
-            let is_new = is_exact.insert(index);
-            if is_new && !state.keys[index].holds(condition) {
-                requirements.push((index, Requirement::Is(condition)));
-            }
-        };
-        let absent = Condition::ModRevision(0);
-        for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
-            let found = match result {
-                ActionResult::Got(found) => &found[..],
-                ActionResult::Deleted(0) => &[],
-                _ => continue,
-            };
-            let mut found = found.iter().peekable();
-            for key in action.keys() {
-                match found.next_if(|(found, ..)| *found == key) {
-                    Some((.., at)) if completed.writes && *at == completed.revision => {}
-                    Some((.., at)) => need(self.local_index(key), Condition::ModRevision(*at)),
-                    None => need(self.local_index(key), absent),
-                }
-            }
-        }
-        for (key, condition) in completed
-            .request
-            .compares
-            .iter()
-            .filter(|_| completed.succeeded)
-        {
-            need(self.local_index(*key), *condition);
-        }
-        // A failed comparison or a delete count shows only that some key may differ, not its value.
-        let deletes = completed
-            .executed_branch()
-            .iter()
-            .filter_map(|action| match action {
-                Action::Delete(keys) => Some(keys.clone()),
-                _ => None,
-            });
-        let compares = completed
-            .request
-            .compares
-            .iter()
-            .filter(|_| !completed.succeeded);
-        let different = compares.map(|(key, _)| *key..*key + 1).chain(deletes);
-        let indexes: BTreeSet<_> = different.flat_map(|keys| self.local_range(&keys)).collect();
-        let indexes = indexes
-            .into_iter()
-            .filter(|index| !is_exact.contains(index));
-        requirements.extend(indexes.map(|index| (index, Requirement::Different)));
-        requirements
-    }
-
-    /// Returns the indeterminate writes that may satisfy `requirements`, each with a possible
-    /// revision of at most `last`.
-    fn candidates(
-        &self,
-        state: &State,
-        requirements: &[(usize, Requirement)],
-        last: i64,
-    ) -> Vec<(u32, i64)> {
-        let mut found = Vec::new();
-        for &(index, need) in requirements {
-            let key = self.keys[index];
-            let writers = &self.writers[index];
-            let mut writes = Vec::new();
-            let (required_value, at) = match need {
-                Requirement::Is(Condition::ModRevision(0)) => (Some(ABSENT), None),
-                Requirement::Is(Condition::ModRevision(revision)) => {
-                    let observed = self.compiled.observed.value_at.get(&(key, revision));
-                    (observed.copied(), Some(revision))
-                }
-                Requirement::Is(Condition::Value(value)) => (Some(value), None),
-                Requirement::Different => (None, None),
-            };
-            if required_value.is_none() {
-                writes.extend(self.unobserved_puts(state, index, last));
-            }
-            if at.is_none() && required_value.is_none_or(|value| value == ABSENT) {
-                writes.extend(self.first_available(state, &writers.deletions, last));
-            }
-            let of_value = required_value.and_then(|value| writers.by_value.get_key_value(&value));
-            let all = writers.by_value.iter().filter(|_| required_value.is_none());
-            let mut kinds = HashSet::new();
-            for (value, write_ids) in of_value.into_iter().chain(all) {
-                let is_new = |write_id: &u32| {
-                    let kind = self.compiled.indeterminate[*write_id as usize].kind;
-                    self.is_available(state, *write_id, last) && kinds.insert((*value, kind))
-                };
-                writes.extend(write_ids.iter().copied().filter(is_new));
-            }
-            for write_id in writes {
-                let revisions = self.candidate_revisions(state, write_id, index, (at, last));
-                found.extend(
-                    revisions
-                        .into_iter()
-                        .map(|write_revision| (write_id, write_revision)),
-                );
-            }
-        }
-        found.sort_unstable();
-        found.dedup();
-        found
-    }
-
-    fn is_available(&self, state: &State, write_id: u32, last: i64) -> bool {
-        self.compiled.indeterminate[write_id as usize].floor < last && !state.is_used(write_id)
-    }
-
-    fn first_available(&self, state: &State, write_ids: &[u32], last: i64) -> Option<u32> {
-        let mut write_ids = write_ids.iter().copied();
-        write_ids.find(|write_id| self.is_available(state, *write_id, last))
-    }
-
-    /// Returns the writes of never-observed values that are worth trying for one key.
-    ///
-    /// A compare-and-swap that would succeed and has a free revision is preferred over a put,
-    /// because it is less likely to be usable later. The thorough search tries both, because the
-    /// put may leave a revision free for another write. A compare-and-swap that would fail is tried
-    /// only if there is no other candidate.
-    fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
-        let writers = &self.writers[index];
-        let available = writers.swaps.iter().copied();
-        let available = available.filter(|write_id| self.is_available(state, *write_id, last));
-        let would_succeed = |write_id: &u32| {
-            let compares = &self.compiled.indeterminate[*write_id as usize]
-                .request
-                .compares;
-            compares
-                .iter()
-                .all(|(_, condition)| state.keys[index].holds(*condition))
-        };
-        let has_free_revision = |write_id: &u32| {
-            let revisions = self.candidate_revisions(state, *write_id, index, (None, last));
-            !revisions.is_empty()
-        };
-        let swap = available
-            .clone()
-            .find(|write_id| would_succeed(write_id) && has_free_revision(write_id));
-        let put = self.first_available(state, &writers.puts, last);
-        let found = swap.into_iter().chain(put);
-        let found: Vec<u32> = found.take(if self.is_thorough { 2 } else { 1 }).collect();
-        if !found.is_empty() {
-            return found;
-        }
-        let mut kinds = HashSet::new();
-        let kind = |write_id: &u32| self.compiled.indeterminate[*write_id as usize].kind;
-        available
-            .filter(|write_id| kinds.insert(kind(write_id)))
-            .collect()
-    }
-
-    /// Returns the revisions up to `last` at which an indeterminate write may have taken effect.
-    /// This is `at` if given. Otherwise, it is each revision at which the write's value was
-    /// observed, or an unobserved revision.
-    fn candidate_revisions(
-        &self,
-        state: &State,
-        write_id: u32,
-        index: usize,
-        (at, last): (Option<i64>, i64),
-    ) -> Vec<i64> {
-        let it = &self.compiled.indeterminate[write_id as usize];
-        let key = &state.keys[index];
-        let after = it.floor.max(key.changed).max(key.observed);
-        let is_free = |write_revision: &i64| {
-            let is_taken = self.compiled.write_revisions.contains(write_revision)
-                || state.assumed_revisions.contains(write_revision);
-            *write_revision > after && *write_revision <= last && !is_taken
-        };
-        if at.is_some() {
-            return at.into_iter().filter(is_free).collect();
-        }
-        let mut revisions = Vec::new();
-        let mut may_be_unobserved = true;
-        for action in it.request.success.iter().chain(&it.request.failure) {
-            if let Action::Put { key, value } = action
-                && let Some(observed) = self.compiled.observed.revisions_of.get(&(*key, *value))
-            {
-                revisions.extend(observed.iter().copied().filter(is_free));
-                let writers = &self.writers[self.local_index(*key)].by_value;
-                may_be_unobserved &= writers.get(value).is_some_and(|it| it.len() > 1);
-            }
-        }
-        if may_be_unobserved {
-            // Try the earliest free revision, which leaves room for other writes. Also try the
-            // first one after the latest comparison, which the write might otherwise contradict.
-            let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
-            for after in [Some(after), last_compared.filter(|at| *at > after)] {
-                let Some(after) = after else { continue };
-                let mut write_revision = self.compiled.next_free_revision(after);
-                while state.assumed_revisions.contains(&write_revision) {
-                    write_revision = self.compiled.next_free_revision(write_revision);
-                }
-                revisions.extend((write_revision <= last).then_some(write_revision));
-            }
-        }
-        revisions
-    }
-
     /// Applies an indeterminate write at `write_revision`. Returns `None` if it would change
     /// nothing or contradict an earlier observation.
     fn apply_indeterminate(
@@ -511,17 +296,10 @@ impl<'a> GroupSearch<'a> {
                     .push((write_revision - 1, *condition, key.holds(*condition)));
             }
         }
-        let actions = if holds {
-            &it.request.success
-        } else {
-            &it.request.failure
-        };
         let mut changes = false;
-        for action in actions {
-            let value = match action {
-                Action::Put { value, .. } => *value,
-                Action::Delete(_) => ABSENT,
-                Action::Get(_) => continue,
+        for action in it.request.branch(holds) {
+            let Some(value) = action.written_value() else {
+                continue;
             };
             for index in self.local_range(&action.keys()) {
                 let key = &next.keys[index];
@@ -548,20 +326,16 @@ impl<'a> GroupSearch<'a> {
         };
         let compares = &completed.request.compares;
         if compares.iter().all(holds) != completed.succeeded {
-            let outcome = if completed.succeeded {
-                "passed"
-            } else {
-                "failed"
+            let outcome = match completed.succeeded {
+                true => "passed",
+                false => "failed",
             };
             let keys = compares.iter().map(|(key, _)| self.show(state, *key));
-            let keys: Vec<_> = keys.collect();
-            return Err(Mismatch(format!(
-                "its comparisons {outcome}, but {}",
-                keys.join(", ")
-            )));
+            let keys = keys.collect::<Vec<_>>().join(", ");
+            return Err(Mismatch(format!("its comparisons {outcome}, but {keys}")));
         }
         let mut own_writes: BTreeMap<u32, u32> = BTreeMap::new();
-        for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
+        for (action, result) in completed.executed() {
             match (action, result) {
                 (Action::Put { key, value }, _) => {
                     own_writes.insert(*key, *value);
@@ -638,7 +412,7 @@ impl<'a> GroupSearch<'a> {
                 _ => {}
             }
         }
-        for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
+        for (action, result) in completed.executed() {
             match (action, result) {
                 (Action::Put { key, value }, _) => {
                     state.set(self.local_index(*key), *value, revision)
@@ -669,16 +443,6 @@ impl<'a> GroupSearch<'a> {
         match self.compiled.values.get(value as usize) {
             Some(value) => format!("{value:?} (mod revision {revision})"),
             None => "absent".to_owned(),
-        }
-    }
-}
-
-impl Completed {
-    fn executed_branch(&self) -> &[Action] {
-        if self.succeeded {
-            &self.request.success
-        } else {
-            &self.request.failure
         }
     }
 }
