@@ -4,18 +4,18 @@
 //! independent. The exit code is 0 on success, 1 if a property is violated and 2 for invalid usage.
 
 use std::collections::BTreeMap;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Output};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
 use quorate_server::simulated::EXITED;
+use quorate_sim::parallel::{parallel_for_each, parallel_map};
 use serde_json::{Value, json};
 
 use crate::options::{FAULTS, Options};
 use crate::run::{Report, run};
-use crate::subjects::RunList;
+use crate::run_list::RunList;
 
 /// The wall-clock time after which a run is reported as hung.
 const WALL_MAX: Duration = Duration::from_secs(300);
@@ -97,7 +97,7 @@ pub fn main() -> ExitCode {
             jobs,
             json,
         } => match RunList::find(&scenarios, seeds) {
-            Ok(subjects) => run_all(&subjects, jobs, json),
+            Ok(list) => run_all(&list, jobs, json),
             Err(error) => usage_error(&error),
         },
         Action::Repro { seed, scenario } => one(seed, scenario.as_deref(), true),
@@ -141,11 +141,11 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     if !passed && verbose {
         println!("Reproduce: {}", repro(seed, scenario));
     }
-    if passed {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    exit_code(passed)
+}
+
+fn exit_code(passed: bool) -> ExitCode {
+    ExitCode::from(u8::from(!passed))
 }
 
 fn usage_error(error: &str) -> ExitCode {
@@ -155,7 +155,7 @@ fn usage_error(error: &str) -> ExitCode {
 
 fn options_of(seed: u64, scenario: Option<&str>) -> Result<Options, String> {
     let Some(path) = scenario else {
-        return Ok(Options::draw(seed));
+        return Ok(Options::sample(seed));
     };
     match &quorate_sim::scenario::find(path).map_err(|error| error.to_string())?[..] {
         [scenario] => crate::scenario::options(scenario, seed),
@@ -190,12 +190,8 @@ fn catch_panics() -> &'static Mutex<String> {
 
 fn describe(seed: u64, report: &Report) -> Value {
     let violation = report.violation.as_ref();
-    let facts: BTreeMap<_, _> = report
-        .facts
-        .iter()
-        .filter(|(_, count)| *count > 0)
-        .chain(report.own.0.iter().map(|(name, count)| (*name, *count)))
-        .collect();
+    let checked = report.facts.iter().filter(|(_, count)| *count > 0);
+    let facts: BTreeMap<_, _> = checked.chain(report.own.0.clone()).collect();
     json!({
         "seed": seed,
         "verdict": if violation.is_some() { "violated" } else { "ok" },
@@ -212,15 +208,17 @@ fn describe(seed: u64, report: &Report) -> Value {
     })
 }
 
+/// Runs the `one` subcommand for `seed` in a child process.
+fn spawn_one(seed: u64, argument: Option<&str>) -> Output {
+    let mut command = Command::new(std::env::current_exe().expect("the binary has a path"));
+    command.args(["one", &seed.to_string()]).args(argument);
+    command.output().expect("the current binary can be spawned")
+}
+
 /// Runs one seed in a child process and returns its JSON report.
 fn run_in_child(seed: u64, scenario: Option<&str>) -> Value {
     let start = Instant::now();
-    let binary = std::env::current_exe().expect("the path of the current binary is available");
-    let result = Command::new(binary)
-        .args(["one", &seed.to_string()])
-        .args(scenario)
-        .output();
-    let output = result.expect("the current binary can be spawned");
+    let output = spawn_one(seed, scenario);
     let text = String::from_utf8_lossy(&output.stdout);
     let last = text.lines().last().unwrap_or_default();
     let mut line: Value = serde_json::from_str(last).unwrap_or_else(|_| {
@@ -230,24 +228,6 @@ fn run_in_child(seed: u64, scenario: Option<&str>) -> Value {
     line["scenario"] = json!(scenario);
     line["wall_seconds"] = json!(start.elapsed().as_secs_f64());
     line
-}
-
-/// Calls `work` for each seed, on `jobs` threads.
-fn for_each_seed(seeds: (u64, u64), jobs: usize, work: impl Fn(u64) + Sync) {
-    let next = AtomicU64::new(seeds.0);
-    std::thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.1 {
-                        return;
-                    }
-                    work(seed);
-                }
-            });
-        }
-    });
 }
 
 /// Statistics accumulated over all runs.
@@ -283,9 +263,9 @@ impl Totals {
             let seed = line["seed"].as_u64().unwrap_or_default();
             let text = |name: &str| line[name].as_str().unwrap_or_default().to_owned();
             let what = format!("{}: {}", text("property"), text("detail"));
-            let again = repro(seed, line["scenario"].as_str());
-            eprintln!("seed {seed} failed: {what}\n  Reproduce: {again}");
-            self.failed.push((again, what));
+            let command = repro(seed, line["scenario"].as_str());
+            eprintln!("seed {seed} failed: {what}\n  Reproduce: {command}");
+            self.failed.push((command, what));
         }
         if self.last_progress.elapsed() > PROGRESS_INTERVAL {
             self.last_progress = Instant::now();
@@ -298,7 +278,7 @@ impl Totals {
         self.runs as f64 / self.start.elapsed().as_secs_f64()
     }
 
-    fn end(&self) {
+    fn print(&self) {
         println!(
             "{} runs, {} failed, {:.0} simulated seconds in {:.0} s, {:.2} seeds/s",
             self.runs,
@@ -308,24 +288,21 @@ impl Totals {
             self.speed()
         );
         let list = |title: &str, counts: &BTreeMap<String, u64>| {
-            let parts: Vec<_> = counts
-                .iter()
-                .map(|(name, n)| format!("{name} {n}"))
-                .collect();
-            println!("{title}: {}", parts.join(", "));
+            let parts = counts.iter().map(|(name, count)| format!("{name} {count}"));
+            println!("{title}: {}", parts.collect::<Vec<_>>().join(", "));
         };
         list("counts", &self.counts);
         list("faults", &self.faults);
         list("checks", &self.facts);
-        for (again, what) in &self.failed {
+        for (command, what) in &self.failed {
             let short: String = what.chars().take(200).collect();
-            println!("FAILED {short}\n  {again}");
+            println!("FAILED {short}\n  {command}");
         }
     }
 }
 
-fn run_all(subjects: &RunList, jobs: usize, as_json: bool) -> ExitCode {
-    let totals = Mutex::new(Totals {
+fn run_all(list: &RunList, jobs: usize, as_json: bool) -> ExitCode {
+    let mut totals = Totals {
         start: Instant::now(),
         last_progress: Instant::now(),
         runs: 0,
@@ -333,86 +310,47 @@ fn run_all(subjects: &RunList, jobs: usize, as_json: bool) -> ExitCode {
         sim_seconds: 0.0,
         counts: BTreeMap::new(),
         facts: BTreeMap::new(),
-        faults: FAULTS
-            .iter()
-            .map(|(_, name)| ((*name).to_owned(), 0))
-            .collect(),
-    });
-    let runs = &subjects.runs;
-    for_each_seed((0, runs.len() as u64), jobs, |number| {
-        let (seed, file) = &runs[number as usize];
-        let line = run_in_child(*seed, file.as_deref());
-        totals
-            .lock()
-            .expect("no thread panics while holding the lock")
-            .add(&line, as_json);
-    });
-    let totals = totals
-        .into_inner()
-        .expect("no thread panics while holding the lock");
+        faults: FAULTS.iter().map(|it| (it.1.to_owned(), 0)).collect(),
+    };
+    let run = |number: usize| {
+        let (seed, file) = &list.runs[number];
+        run_in_child(*seed, file.as_deref())
+    };
+    let on_result = |_, line| totals.add(&line, as_json);
+    parallel_for_each(jobs.max(1), list.runs.len(), run, on_result);
     if !as_json {
-        totals.end();
-        subjects.print_skipped();
+        totals.print();
+        list.print_skipped();
     }
-    let absent = subjects.never_injected(&totals.faults);
+    let absent = list.never_injected(&totals.faults);
     for fault in &absent {
         eprintln!("fault {fault} was never injected");
     }
-    if totals.failed.is_empty() && absent.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    exit_code(totals.failed.is_empty() && absent.is_empty())
 }
 
-fn check_determinism(seeds: (u64, u64), jobs: usize) -> ExitCode {
-    let differing = Mutex::new(Vec::new());
-    for_each_seed(seeds, jobs, |seed| {
-        let (one, other) = (run_in_child(seed, None), run_in_child(seed, None));
-        let hash = |line: &Value| line["trace_hash"].as_str().map(str::to_owned);
-        if hash(&one).is_none() || hash(&one) != hash(&other) {
-            differing
-                .lock()
-                .expect("no thread panics while holding the lock")
-                .push(seed);
-        }
+fn check_determinism((first, end): (u64, u64), jobs: usize) -> ExitCode {
+    let count = end - first;
+    let differing = parallel_map(jobs, count, |offset| {
+        let seed = first + offset;
+        let [one, other] = [(); 2].map(|()| run_in_child(seed, None)["trace_hash"].take());
+        (one.is_null() || one != other).then_some(seed)
     });
-    let mut differing = differing
-        .into_inner()
-        .expect("no thread panics while holding the lock");
-    differing.sort_unstable();
-    println!(
-        "{} seeds run twice, {} nondeterministic",
-        seeds.1 - seeds.0,
-        differing.len()
-    );
-    for seed in &differing {
-        println!("seed {seed}: {}", first_difference(*seed));
+    let differing: Vec<_> = differing.into_iter().flatten().collect();
+    let failed = differing.len();
+    println!("{count} seeds run twice, {failed} nondeterministic");
+    for seed in differing {
+        println!("seed {seed}: {}", first_difference(seed));
     }
-    if differing.is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    exit_code(failed == 0)
 }
 
 /// Runs `seed` twice with tracing, and returns the first pair of lines that differ.
 fn first_difference(seed: u64) -> String {
-    let binary = std::env::current_exe().expect("the path of the current binary is available");
-    let trace = || {
-        let mut command = Command::new(&binary);
-        let result = command
-            .args(["one", &seed.to_string(), "--verbose"])
-            .output();
-        let output = result.expect("the current binary can be spawned");
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let (one, other) = (trace(), trace());
-    let differs = one
-        .lines()
-        .zip(other.lines())
-        .find(|(one, other)| one != other);
-    match differs {
+    let outputs = [(); 2].map(|()| spawn_one(seed, Some("--verbose")).stdout);
+    let [one, other] = outputs.each_ref().map(|it| String::from_utf8_lossy(it));
+    let mut pairs = one.lines().zip(other.lines());
+    match pairs.find(|(one, other)| one != other) {
         Some((one, other)) => format!("{one}\n      versus {other}"),
         None => "the difference did not recur when the seed was traced".to_owned(),
     }

@@ -60,6 +60,7 @@ fn configuration(machine: usize, options: &Options) -> Config {
     let cluster: Vec<_> = (0..options.members)
         .map(|machine| format!("m{machine}={}", peer(machine)))
         .collect();
+    let millis = |duration: Duration| duration.as_millis().to_string();
     let flags = [
         ("name", format!("m{machine}")),
         ("data-dir", format!("/m{machine}")),
@@ -68,14 +69,8 @@ fn configuration(machine: usize, options: &Options) -> Config {
         ("listen-peer-urls", peer(machine)),
         ("initial-advertise-peer-urls", peer(machine)),
         ("initial-cluster", cluster.join(",")),
-        (
-            "heartbeat-interval",
-            options.heartbeat.as_millis().to_string(),
-        ),
-        (
-            "election-timeout",
-            options.election().as_millis().to_string(),
-        ),
+        ("heartbeat-interval", millis(options.heartbeat)),
+        ("election-timeout", millis(options.election())),
         ("watch-progress-notify-interval", "2s".to_owned()),
     ];
     let arguments: Vec<_> = flags

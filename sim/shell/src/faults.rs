@@ -7,29 +7,29 @@ use madsim::net::NetSim;
 use quorate_net::rt::simulated as network;
 use quorate_sim::plan::Target;
 use quorate_sim::random::{Purpose, Stream};
-use quorate_sim_clients::plan::{EmptyView, Plan};
+use quorate_sim_clients::plan::{EmptyView, FaultSchedule};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
-use crate::inflict::{self, inflict};
-use crate::ongoing::{ActiveFaults, Repair};
 use crate::options::{Fault, Options};
+use crate::repairs::{ActiveFaults, Repair};
+use crate::scheduled;
 use crate::world;
 
 /// The fault injector of one run.
 pub struct Faults {
     options: Options,
-    ongoing: ActiveFaults,
-    plan: Plan,
+    active: ActiveFaults,
+    plan: FaultSchedule,
 }
 
 impl Faults {
     /// Creates the fault injector for `seed`.
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
-            plan: Plan::new(options.plan.clone()),
+            plan: FaultSchedule::new(options.plan.clone()),
             options,
-            ongoing: ActiveFaults {
+            active: ActiveFaults {
                 rng: Stream::new(seed, Purpose::Faults, 0),
                 repairs: Vec::new(),
             },
@@ -37,7 +37,7 @@ impl Faults {
     }
 
     /// Injects faults until `Options::safety` has elapsed or a property is violated.
-    pub async fn rage(&mut self, cluster: &mut Cluster) {
+    pub async fn inject(&mut self, cluster: &mut Cluster) {
         let end = Instant::now() + self.options.safety;
         let start = Instant::now();
         // If random faults are disabled, use an interval longer than the run.
@@ -65,7 +65,7 @@ impl Faults {
 
     /// Starts the scheduled faults that are due.
     async fn follow_plan(&mut self, cluster: &mut Cluster, start: Instant) {
-        while let Some(number) = self.plan.due(start.elapsed(), &EmptyView) {
+        while let Some(number) = self.plan.next_to_start(start.elapsed(), &EmptyView) {
             self.begin(number, cluster, start.elapsed()).await;
         }
     }
@@ -73,20 +73,22 @@ impl Faults {
     async fn begin(&mut self, number: usize, cluster: &mut Cluster, now: Duration) {
         let fault = self.plan.fault(number).clone();
         let leader = match fault.target {
-            Target::Leader | Target::Follower => inflict::leader(cluster).await,
+            Target::Leader | Target::Follower => scheduled::leader(cluster).await,
             _ => None,
         };
-        let rng = &mut self.ongoing.rng;
-        let target = self.plan.target(number, cluster.members(), leader, rng);
+        let rng = &mut self.active.rng;
+        let target = self
+            .plan
+            .choose_target(number, cluster.members(), leader, rng);
         self.plan.begin(number, now, target);
         let is_running = cluster.is_up(target) && !cluster.has_ended(target);
-        if !is_running && inflict::needs_process(&fault.kind) {
+        if !is_running && scheduled::needs_process(&fault.kind) {
             return;
         }
         world::note(|| format!("{} at m{target}: {:?}", fault.name, fault.kind));
         world::with(|world| *world.faults.entry(fault.kind.name()).or_default() += 1);
         let length = Duration::from_nanos(fault.until.latest_ns());
-        inflict(&fault.kind, target, length, &mut self.ongoing, cluster);
+        scheduled::inject(&fault.kind, target, length, &mut self.active, cluster);
     }
 
     /// Undoes all active faults and returns whether that is complete. A process may need time to
@@ -96,17 +98,15 @@ impl Faults {
         self.repair(cluster, true);
         network::give_up_silent();
         world::with(|world| {
-            world.disks.iter().for_each(|disk| {
-                if !disk.is_powered_off() {
-                    disk.heal();
-                }
-            });
-            self.ongoing.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_powered_off())
+            for disk in world.disks.iter().filter(|disk| !disk.is_powered_off()) {
+                disk.heal();
+            }
+            self.active.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_powered_off())
         })
     }
 
     fn sample_interval(&mut self, mean: Duration) -> Duration {
-        Duration::from_nanos(self.ongoing.rng.with_tail(mean.as_nanos() as u64))
+        Duration::from_nanos(self.active.rng.with_tail(mean.as_nanos() as u64))
     }
 
     fn choose(&mut self) -> Option<Fault> {
@@ -114,7 +114,7 @@ impl Faults {
         if total == 0 {
             return None;
         }
-        let mut remaining = self.ongoing.rng.below(total);
+        let mut remaining = self.active.rng.below(total);
         for (fault, weight) in &self.options.faults {
             if remaining < *weight {
                 return Some(*fault);
@@ -125,12 +125,12 @@ impl Faults {
     }
 
     fn later(&mut self, min_ms: u64, max_ms: u64, repair: Repair) {
-        let after = Duration::from_millis(self.ongoing.rng.between(min_ms, max_ms));
-        self.ongoing.repairs.push((Instant::now() + after, repair));
+        let after = Duration::from_millis(self.active.rng.between(min_ms, max_ms));
+        self.active.repairs.push((Instant::now() + after, repair));
     }
 
     fn inject_random(&mut self, cluster: &mut Cluster, fault: Fault) {
-        let machine = self.ongoing.rng.below(cluster.members() as u64) as usize;
+        let machine = self.active.rng.below(cluster.members() as u64) as usize;
         if needs_process(fault) && (!cluster.is_up(machine) || cluster.has_ended(machine)) {
             return;
         }
@@ -163,7 +163,7 @@ impl Faults {
             }
             Fault::Partition => self.partition(cluster),
             Fault::OneWay => {
-                let outward = self.ongoing.rng.chance(500_000);
+                let outward = self.active.rng.chance(500_000);
                 let members = cluster.members();
                 cluster.cut(|from, to| {
                     let hit = if outward { from } else { to };
@@ -172,22 +172,22 @@ impl Faults {
                 self.later(100, 5_000, Repair::Join);
             }
             Fault::Reset | Fault::Silence => {
-                let other = self.ongoing.rng.below(cluster.machines() as u64) as usize;
+                let other = self.active.rng.below(cluster.machines() as u64) as usize;
                 cluster.break_links(machine, other, fault == Fault::Silence);
             }
             Fault::Slow => {
-                let max = Duration::from_millis(self.ongoing.rng.between(20, 500));
+                let max = Duration::from_millis(self.active.rng.between(20, 500));
                 set_delay(Duration::ZERO, max);
                 self.later(100, 3_000, Repair::Delay);
             }
             Fault::SlowDisk => {
-                let factor = self.ongoing.rng.between(5, 100) as u32;
+                let factor = self.active.rng.between(5, 100) as u32;
                 world::with(|world| world.disk_factor[machine] = factor);
                 self.later(100, 4_000, Repair::Disk(machine));
             }
             Fault::SyncFails => world::with(|world| world.disks[machine].fail_next_sync()),
             Fault::Fuse => {
-                let operations = self.ongoing.rng.below(60);
+                let operations = self.active.rng.below(60);
                 world::with(|world| world.disks[machine].set_crash_point(operations));
             }
         }
@@ -208,7 +208,7 @@ impl Faults {
 
     fn partition(&mut self, cluster: &Cluster) {
         let sides: Vec<bool> = (0..cluster.machines())
-            .map(|_| self.ongoing.rng.chance(500_000))
+            .map(|_| self.active.rng.chance(500_000))
             .collect();
         cluster.cut(|from, to| sides[from] != sides[to]);
         self.later(100, 6_000, Repair::Join);
@@ -216,10 +216,10 @@ impl Faults {
 
     fn repair(&mut self, cluster: &mut Cluster, all: bool) {
         let now = Instant::now();
-        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ongoing.repairs)
+        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active.repairs)
             .into_iter()
             .partition(|(when, _)| all || *when <= now);
-        self.ongoing.repairs = later;
+        self.active.repairs = later;
         for (when, repair) in due {
             match repair {
                 Repair::Stop(_) if all => {}
@@ -233,7 +233,7 @@ impl Faults {
                 Repair::RestartStopped(machine) if cluster.has_stopped(machine) => {
                     cluster.restart(machine);
                 }
-                Repair::RestartStopped(_) => self.ongoing.repairs.push((when, repair)),
+                Repair::RestartStopped(_) => self.active.repairs.push((when, repair)),
                 Repair::Resume(machine) => cluster.resume(machine),
                 Repair::Join => cluster.join(),
                 Repair::Delay => set_delay(self.options.delay.0, self.options.delay.1),
@@ -245,15 +245,8 @@ impl Faults {
 
 /// Returns whether `fault` can be injected only into a running process.
 fn needs_process(fault: Fault) -> bool {
-    matches!(
-        fault,
-        Fault::Kill
-            | Fault::PowerLoss
-            | Fault::Stop
-            | Fault::Pause
-            | Fault::SyncFails
-            | Fault::Fuse
-    )
+    use Fault::{Fuse, Kill, Pause, PowerLoss, Stop, SyncFails};
+    matches!(fault, Kill | PowerLoss | Stop | Pause | SyncFails | Fuse)
 }
 
 /// Sets the range of the network latency for all later messages.

@@ -6,20 +6,35 @@
 //!     -> peer transport over simulated TCP
 //! ```
 //!
-//! The production server and client library run unchanged; only sockets, time, entropy and the disk
-//! are simulated. The crate is empty unless it is built with `--cfg madsim`, as `cargo sim-shell`
-//! does.
+//! `quorate-sim` drives only the sans-IO core. This tier also covers the code around it (the
+//! *shell*): the production server and client library run unchanged on the madsim runtime, and only
+//! sockets, time, entropy and the disk are simulated. It is slower and has fewer kinds of fault.
+//!
+//! [`run::run`] executes one seed. It starts a [`cluster::Cluster`] and its clients, injects
+//! [`faults`], heals the cluster, and checks the clients' history against the members' Raft logs.
+//! The [`options::Options`] of a run come from the seed or from a [`scenario`], and [`world`] holds
+//! the state that its tasks share.
+//!
+//! The crate is empty unless it is built with `--cfg madsim`, so use it through its Cargo alias:
+//!
+//! ```sh
+//! cargo sim-shell run --seeds 0..100                  # random clusters, workloads and faults
+//! cargo sim-shell run leader-power-loss --seeds 0..2  # one scenario
+//! cargo sim-shell repro 7                             # print the trace of one seed
+//! ```
 #![cfg(madsim)]
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
 pub mod cli;
 pub mod cluster;
+mod compat;
 pub mod faults;
-mod inflict;
 mod machines;
-mod ongoing;
 pub mod options;
+mod repairs;
 pub mod run;
+mod run_list;
 pub mod scenario;
-mod subjects;
+mod scheduled;
 pub mod world;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_server::simulated::Tuning;
 use quorate_sim::load::WatchStart;
 use quorate_sim::random::{Purpose, Stream};
-use quorate_sim_clients::crowd::{ClientWorkload, RequestMix};
+use quorate_sim_clients::workload::{ClientWorkload, RequestMix};
 
 /// The cluster, workload and fault settings of one run.
 #[derive(Clone, Debug)]
@@ -108,48 +108,48 @@ impl Options {
     }
 
     /// Generates the options for `seed`.
-    pub fn draw(seed: u64) -> Self {
-        let mut draw = Stream::new(seed, Purpose::Options, 0);
+    pub fn sample(seed: u64) -> Self {
+        let mut stream = Stream::new(seed, Purpose::Options, 0);
         let millis = Duration::from_millis;
-        let members = if draw.chance(150_000) { 1 } else { 3 };
-        let heartbeat = millis(*draw.pick(&[20, 50, 100]));
-        let delay_min = *draw.pick(&[0, 1, 2]);
-        let delay_max = delay_min + draw.between(1, heartbeat.as_millis() as u64 / 5);
-        let clients = draw.between(1, 5);
-        let think = millis(*draw.pick(&[5, 30, 150]));
+        let members = if stream.chance(150_000) { 1 } else { 3 };
+        let heartbeat = millis(*stream.pick(&[20, 50, 100]));
+        let delay_min = *stream.pick(&[0, 1, 2]);
+        let delay_max = delay_min + stream.between(1, heartbeat.as_millis() as u64 / 5);
+        let clients = stream.between(1, 5);
+        let think = millis(*stream.pick(&[5, 30, 150]));
         let faults = FAULTS
             .iter()
-            .map(|(fault, _)| (*fault, draw.between(0, 4)))
+            .map(|(fault, _)| (*fault, stream.between(0, 4)))
             .filter(|(_, weight)| *weight > 1)
             .collect();
         Self {
             members,
-            cores: draw.between(1, 3) as usize,
+            cores: stream.between(1, 3) as usize,
             heartbeat,
             election_ticks: 10,
             tuning: Tuning {
-                segment_bytes: *draw.pick(&[64 << 10, 256 << 10, 1 << 20]),
-                checkpoint_bytes_min: *draw.pick(&[16 << 10, 128 << 10, 1 << 20]),
-                log_bytes_in_memory_max: *draw.pick(&[4 << 10, 64 << 10, 1 << 20]),
+                segment_bytes: *stream.pick(&[64 << 10, 256 << 10, 1 << 20]),
+                checkpoint_bytes_min: *stream.pick(&[16 << 10, 128 << 10, 1 << 20]),
+                log_bytes_in_memory_max: *stream.pick(&[4 << 10, 64 << 10, 1 << 20]),
             },
             crowd: ClientWorkload {
-                callers: vec![RequestMix::usual(think); clients as usize],
+                callers: vec![RequestMix::balanced(think); clients as usize],
                 tenants: clients.div_ceil(2),
                 holders: Vec::new(),
-                watchers: vec![Some(WatchStart::Beginning); draw.between(0, 3) as usize],
-                keys: draw.between(1, 12),
-                value_bytes_max: *draw.pick(&[16, 256, 4096, 40_000]),
-                lease_ttl_max: draw.between(1, 5),
+                watchers: vec![Some(WatchStart::Beginning); stream.between(0, 3) as usize],
+                keys: stream.between(1, 12),
+                value_bytes_max: *stream.pick(&[16, 256, 4096, 40_000]),
+                lease_ttl_max: stream.between(1, 5),
             },
             // Some clients have a longer timeout than the server, so they receive the server's own
             // "timed out" error.
-            call_timeout: millis(draw.between(500, 12_000)),
-            safety: Duration::from_secs(draw.between(5, 20)),
+            call_timeout: millis(stream.between(500, 12_000)),
+            safety: Duration::from_secs(stream.between(5, 20)),
             delay: (millis(delay_min), millis(delay_max)),
-            sync: Duration::from_micros(*draw.pick(&[0, 200, 2_000, 10_000])),
-            pieces: draw.chance(400_000),
-            torn_ppm: if draw.chance(300_000) { 500_000 } else { 0 },
-            fault_every: (!draw.chance(100_000)).then(|| millis(draw.between(300, 4_000))),
+            sync: Duration::from_micros(*stream.pick(&[0, 200, 2_000, 10_000])),
+            pieces: stream.chance(400_000),
+            torn_ppm: if stream.chance(300_000) { 500_000 } else { 0 },
+            fault_every: (!stream.chance(100_000)).then(|| millis(stream.between(300, 4_000))),
             faults,
             plan: Vec::new(),
             final_blackout: false,

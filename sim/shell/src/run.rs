@@ -16,18 +16,18 @@ use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
 use quorate_sim::load::WatchStart;
 use quorate_sim::trace::TraceHash;
-use quorate_sim_clients::appended::committed;
-use quorate_sim_clients::ending::{self, Asked, Patience};
+use quorate_sim_clients::checker::{CheckCounts, LogChecker};
+use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
-use quorate_sim_clients::judge::{CheckCounts, Judge};
-use quorate_sim_clients::recorder::client_of;
-use quorate_sim_clients::{callers, tenants, watchers};
+use quorate_sim_clients::member_log::committed_log;
+use quorate_sim_clients::recorder::member_client;
+use quorate_sim_clients::{kv_clients, lease_clients, watchers};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, client_url};
 use crate::faults::{Faults, set_delay};
 use crate::options::Options;
-use crate::world::{self, Eyes, World};
+use crate::world::{self, Hooks, World};
 
 /// The simulated time within which a healed cluster must converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,54 +70,54 @@ pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
     runtime.set_time_limit(RUN_TIMEOUT);
     runtime.block_on(async move {
         World::begin(seed, options.clone(), verbose);
-        network::observe(Box::new(Eyes));
-        quorate_server::simulated::direct(Box::new(Eyes));
+        network::observe(Box::new(Hooks));
+        quorate_server::simulated::direct(Box::new(Hooks));
         world::note(|| format!("{options:?}"));
-        let mut ending = RunChecks::default();
-        let result = run_phases(seed, &options, &mut ending).await;
+        let mut checks = RunChecks::default();
+        let result = run_phases(seed, &options, &mut checks).await;
         if let Err(violation) = result {
             world::violated(violation);
         }
-        report(ending)
+        report(checks)
     })
 }
 
 #[derive(Default)]
 struct RunChecks {
-    facts: Option<Facts>,
+    facts: Facts,
     own: CheckCounts,
 }
 
-async fn run_phases(seed: u64, options: &Options, ending: &mut RunChecks) -> Result<(), Violation> {
+async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Result<(), Violation> {
     let mut cluster = Cluster::start();
-    let witness = world::with(|world| Arc::clone(&world.witness));
-    let crowd = Arc::new(options.crowd.clone());
-    for (client, mix) in (1..).zip(crowd.callers.iter().copied()) {
-        let shared = (Arc::clone(&witness), Arc::clone(&crowd));
+    let recorder = world::with(|world| Arc::clone(&world.witness));
+    let workload = Arc::new(options.crowd.clone());
+    for (client, mix) in (1..).zip(workload.callers.iter().copied()) {
+        let shared = (Arc::clone(&recorder), Arc::clone(&workload));
         cluster.add_client(move || {
-            let (witness, crowd) = shared.clone();
-            callers::call(witness, crowd, client, mix)
+            let (recorder, workload) = shared.clone();
+            kv_clients::run_kv_client(recorder, workload, client, mix)
         });
     }
-    for client in 0..crowd.tenants {
-        let shared = (Arc::clone(&witness), Arc::clone(&crowd));
+    for client in 0..workload.tenants {
+        let shared = (Arc::clone(&recorder), Arc::clone(&workload));
         cluster.add_client(move || {
-            let (witness, crowd) = shared.clone();
-            tenants::run_lease_client(witness, crowd, client + 20)
+            let (recorder, workload) = shared.clone();
+            lease_clients::run_lease_client(recorder, workload, client + 20)
         });
     }
-    for (client, start) in (40..).zip(crowd.watchers.iter().copied()) {
+    for (client, start) in (40..).zip(workload.watchers.iter().copied()) {
         // Where the core simulator picks a random start revision, this tier starts at the first
         // revision.
         let start = start.or(Some(WatchStart::Beginning));
-        let witness = Arc::clone(&witness);
-        cluster.add_client(move || watchers::watch(Arc::clone(&witness), start, client));
+        let recorder = Arc::clone(&recorder);
+        cluster.add_client(move || watchers::watch(Arc::clone(&recorder), start, client));
     }
     set_delay(options.delay.0, options.delay.1);
     let mut faults = Faults::new(seed, options.clone());
-    faults.rage(&mut cluster).await;
+    faults.inject(&mut cluster).await;
     world::note(|| "healing".to_owned());
-    let timeouts = Patience {
+    let timeouts = ConvergenceTimeouts {
         deadline: Instant::now() + CONVERGENCE_TIMEOUT,
         look: POLL_INTERVAL,
         rest: Duration::from_secs(10),
@@ -126,32 +126,33 @@ async fn run_phases(seed: u64, options: &Options, ending: &mut RunChecks) -> Res
         timeouts.check(|| "a member did not finish shutting down".to_owned())?;
         sleep(POLL_INTERVAL).await;
     }
-    witness.end();
-    let members = (0..cluster.members()).map(|machine| Asked {
+    recorder.stop();
+    let members = (0..cluster.members()).map(|machine| MemberClient {
         name: format!("m{machine}"),
-        client: client_of(&client_url(machine), Duration::from_secs(5)),
+        client: member_client(&client_url(machine), Duration::from_secs(5)),
     });
     let members: Vec<_> = members.collect();
-    let applied = ending::settle(&members, &timeouts).await?;
+    let applied = convergence::wait_for_convergence(&members, &timeouts).await?;
     if let Some(violation) = world::with(|world| world.violation().cloned()) {
         return Err(violation);
     }
     let lease = lease::Config::new(options.heartbeat, options.election_ticks, false);
-    let mut judge = world::with(|world| {
-        let entries = committed(&world.logs, applied)?;
+    let mut checker = world::with(|world| {
+        let entries = committed_log(&world.logs, applied)?;
         let written = |it: &Committed| {
             let at = (it.entry.term, it.entry.index);
             world.first_written.get(&at).copied()
         };
-        Ok(Judge::new(entries, written, lease.ttl_min))
+        Ok(LogChecker::new(entries, written, lease.ttl_min))
     })?;
-    let verdict = ending::judge(&mut judge, &members, &witness, &timeouts).await;
-    ending.facts = Some(judge.facts);
-    ending.own = judge.own;
+    let verdict =
+        convergence::check_final_state(&mut checker, &members, &recorder, &timeouts).await;
+    checks.facts = checker.facts;
+    checks.own = checker.own;
     verdict
 }
 
-fn report(ending: RunChecks) -> Report {
+fn report(checks: RunChecks) -> Report {
     world::with(|world| {
         let history = world.witness.history();
         let calls = &history.calls;
@@ -165,8 +166,8 @@ fn report(ending: RunChecks) -> Report {
             simulated: Duration::from_nanos(world.now_ns()),
             calls: (calls.len(), answered.count()),
             watched: history.watches.iter().map(|it| it.responses.len()).sum(),
-            facts: ending.facts.unwrap_or_default(),
-            own: ending.own,
+            facts: checks.facts,
+            own: checks.own,
             faults: world.faults.clone(),
         }
     })

@@ -18,7 +18,7 @@ use quorate_sim::load::{Group, WatchStart, Work};
 use quorate_sim::options::Options as CoreOptions;
 use quorate_sim::plan::{Fault, Field, Kind, Shape, Trigger};
 use quorate_sim::scenario::Scenario;
-use quorate_sim_clients::crowd::ClientWorkload;
+use quorate_sim_clients::workload::ClientWorkload;
 
 use crate::options::Options;
 
@@ -38,7 +38,7 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     }
     check_options(&requested)?;
     requested.plan.iter().try_for_each(check_fault)?;
-    let mut options = Options::draw(seed);
+    let mut options = Options::sample(seed);
     options.members = requested.members as usize;
     options.heartbeat = requested.tick;
     options.election_ticks = requested.election_ticks;
@@ -56,7 +56,7 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     options.plan = requested.plan;
     options.final_blackout = requested.final_power_loss;
     requested.load.groups.iter().try_for_each(check_group)?;
-    options.crowd = ClientWorkload::of(&requested.load.groups)?;
+    options.crowd = ClientWorkload::from_groups(&requested.load.groups)?;
     if options.crowd.callers.is_empty() {
         return Err("the workload has no clients that read or write".to_owned());
     }
@@ -70,48 +70,28 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
 
 fn check_options(requested: &CoreOptions) -> Result<(), String> {
     let network = &requested.network;
-    let unsupported = [
-        (
-            network.loss_ppm > 0,
-            "the shell tier uses TCP, which does not lose messages",
-        ),
-        (
-            network.repeat_ppm > 0,
-            "the shell tier uses TCP, which does not duplicate messages",
-        ),
-        (
-            network.overtake_ppm > 0,
-            "the shell tier uses TCP, which does not reorder messages",
-        ),
-        (
-            network.bandwidth > 0,
-            "the shell tier cannot limit bandwidth",
-        ),
-        (
-            network.queue_max != u32::MAX,
-            "the shell tier cannot limit link queues",
-        ),
-        (
-            requested.clocks.rate_ppm > 0 || requested.clocks.forget,
-            "all members share one clock in the shell tier",
-        ),
-        (
-            requested.disk.stall_ppm > 0,
-            "the shell tier cannot stall individual fsyncs",
-        ),
-        (
-            requested.core_first,
-            "the shell tier cannot heal only a quorum (`core_first`)",
-        ),
-        (
-            !requested.pre_vote,
-            "the shell tier cannot disable pre-vote",
-        ),
-    ];
-    match unsupported.iter().find(|(is_requested, _)| *is_requested) {
-        Some((_, reason)) => Err((*reason).to_owned()),
-        None => Ok(()),
-    }
+    let reason = if network.loss_ppm > 0 {
+        "the shell tier uses TCP, which does not lose messages"
+    } else if network.repeat_ppm > 0 {
+        "the shell tier uses TCP, which does not duplicate messages"
+    } else if network.overtake_ppm > 0 {
+        "the shell tier uses TCP, which does not reorder messages"
+    } else if network.bandwidth > 0 {
+        "the shell tier cannot limit bandwidth"
+    } else if network.queue_max != u32::MAX {
+        "the shell tier cannot limit link queues"
+    } else if requested.clocks.rate_ppm > 0 || requested.clocks.forget {
+        "all members share one clock in the shell tier"
+    } else if requested.disk.stall_ppm > 0 {
+        "the shell tier cannot stall individual fsyncs"
+    } else if requested.core_first {
+        "the shell tier cannot heal only a quorum (`core_first`)"
+    } else if !requested.pre_vote {
+        "the shell tier cannot disable pre-vote"
+    } else {
+        return Ok(());
+    };
+    Err(reason.to_owned())
 }
 
 fn check_fault(fault: &Fault) -> Result<(), String> {

@@ -18,9 +18,10 @@ use quorate_sim::check::Violation;
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::trace::Trace;
-use quorate_sim_clients::appended::MemberLog;
+use quorate_sim_clients::member_log::MemberLog;
 use quorate_sim_clients::recorder::HistoryRecorder;
 
+pub use crate::compat::world::*;
 use crate::machines;
 use crate::options::Options;
 
@@ -114,13 +115,7 @@ impl World {
 
 /// Calls `work` with the current thread's world.
 pub fn with<R>(work: impl FnOnce(&mut World) -> R) -> R {
-    WORLD.with_borrow_mut(|world| {
-        work(
-            world
-                .as_mut()
-                .expect("`World::begin` was called on this thread"),
-        )
-    })
+    WORLD.with_borrow_mut(|world| work(world.as_mut().expect("`World::begin` was called")))
 }
 
 /// Adds a human-readable line to the trace.
@@ -136,16 +131,16 @@ pub fn note(line: impl FnOnce() -> String) {
 pub fn violated(violation: Violation) {
     note(|| format!("VIOLATED {violation}"));
     with(|world| {
-        world.witness.end();
+        world.witness.stop();
         world.violation.get_or_insert(violation);
     });
 }
 
 /// Hooks into the simulated network and the servers. They record network events and WAL writes in
 /// the [`World`], and choose disk latencies and the sizes of short reads and writes.
-pub struct Eyes;
+pub struct Hooks;
 
-impl Events for Eyes {
+impl Events for Hooks {
     fn on(&mut self, event: Observed<'_>) {
         // A killed task's TCP stream may be dropped while the world is borrowed, or after the world
         // is gone.
@@ -170,7 +165,7 @@ impl Events for Eyes {
     }
 }
 
-impl Director for Eyes {
+impl Director for Hooks {
     fn work_time(&mut self, thread: &str) -> Duration {
         with(|world| {
             let machine = machines::current_machine();
@@ -213,17 +208,13 @@ impl World {
         let last = write.entries.last().map_or(0, |entry| entry.index);
         let words = [WRITTEN, member.0, write.number.0, last];
         self.trace.event(now, &words, &[], || {
-            let entries = write.entries.len();
-            format!(
-                "member {:x} appends {entries} entries up to {last}",
-                member.0
-            )
+            let (member, entries) = (member.0, write.entries.len());
+            format!("member {member:x} appends {entries} entries up to {last}")
         });
-        self.logs.entry(member).or_default().note(write);
+        self.logs.entry(member).or_default().record_write(write);
         for entry in &write.entries {
-            self.first_written
-                .entry((entry.term, entry.index))
-                .or_insert(now);
+            let position = (entry.term, entry.index);
+            self.first_written.entry(position).or_insert(now);
         }
     }
 }

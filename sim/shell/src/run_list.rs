@@ -7,6 +7,7 @@ use quorate_sim::scenario;
 use crate::scenario::options;
 
 /// The runs that a command executes, and the scenarios that it skips.
+#[derive(Default)]
 pub(crate) struct RunList {
     /// The seed of each run, and its scenario file if it has one.
     pub(crate) runs: Vec<(u64, Option<String>)>,
@@ -21,21 +22,17 @@ impl RunList {
     /// Lists every seed of the scenarios at `paths` that this tier can run. Without paths, lists
     /// random runs.
     pub(crate) fn find(paths: &[String], seeds: (u64, u64)) -> Result<Self, String> {
-        let mut subjects = Self {
-            runs: Vec::new(),
-            skipped: Vec::new(),
-            faults: Vec::new(),
-        };
+        let mut list = Self::default();
         if paths.is_empty() {
-            subjects.runs = (seeds.0..seeds.1).map(|seed| (seed, None)).collect();
-            return Ok(subjects);
+            list.runs = (seeds.0..seeds.1).map(|seed| (seed, None)).collect();
+            return Ok(list);
         }
         for path in paths {
             for scenario in scenario::find(path).map_err(|error| error.to_string())? {
                 let (mut count, mut reason) = (0, None);
                 for seed in seeds.0..seeds.1 {
                     match options(&scenario, seed) {
-                        Ok(_) => subjects.runs.push((seed, Some(scenario.file.clone()))),
+                        Ok(_) => list.runs.push((seed, Some(scenario.file.clone()))),
                         Err(why) => {
                             count += 1;
                             reason.get_or_insert(why);
@@ -43,14 +40,14 @@ impl RunList {
                     }
                 }
                 if count == 0 {
-                    subjects.faults.extend(&scenario.expectations.faults);
+                    list.faults.extend(&scenario.expectations.faults);
                 }
                 if let Some(reason) = reason {
-                    subjects.skipped.push((scenario.name, count, reason));
+                    list.skipped.push((scenario.name, count, reason));
                 }
             }
         }
-        Ok(subjects)
+        Ok(list)
     }
 
     /// Prints each scenario that has skipped seeds, with the reason.

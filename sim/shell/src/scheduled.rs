@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use quorate_sim::plan::{Kind, Shape, Way};
-use quorate_sim_clients::cut::cut;
-use quorate_sim_clients::recorder::client_of;
+use quorate_sim::plan::Kind;
+use quorate_sim_clients::partition::blocked_links;
+use quorate_sim_clients::recorder::member_client;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, client_url};
-use crate::ongoing::{ActiveFaults, Repair};
+use crate::repairs::{ActiveFaults, Repair};
 use crate::world;
 
 /// The timeout of the `Status` request that finds the leader.
@@ -19,10 +19,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
     let mut best = None;
     for machine in (0..cluster.members()).filter(|machine| cluster.is_up(*machine)) {
-        if let Ok(status) = client_of(&client_url(machine), STATUS_TIMEOUT)
-            .status()
-            .await
-        {
+        let client = member_client(&client_url(machine), STATUS_TIMEOUT);
+        if let Ok(status) = client.status().await {
             let id = status.header.as_ref().map(|header| header.member_id);
             if id == Some(status.leader) {
                 best = best.max(Some((status.raft_term, machine)));
@@ -33,30 +31,30 @@ pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
 }
 
 /// Injects a fault and schedules its repair.
-pub(crate) fn inflict(
+pub(crate) fn inject(
     kind: &Kind,
     machine: usize,
     length: Duration,
-    ongoing: &mut ActiveFaults,
+    active: &mut ActiveFaults,
     cluster: &mut Cluster,
 ) {
     let end = Instant::now() + length;
     match kind {
         Kind::Crash => {
             cluster.kill(machine);
-            ongoing.repairs.push((end, Repair::Restart(machine)));
+            active.repairs.push((end, Repair::Restart(machine)));
         }
         Kind::PowerLoss => {
             cluster.lose_power(machine);
-            ongoing.repairs.push((end, Repair::Restart(machine)));
+            active.repairs.push((end, Repair::Restart(machine)));
         }
         Kind::PowerLossAll => {
             for machine in 0..cluster.members() {
                 if cluster.is_up(machine) {
                     cluster.lose_power(machine);
-                    let after = Duration::from_millis(ongoing.rng.between(50, 1_000));
+                    let after = Duration::from_millis(active.rng.between(50, 1_000));
                     let restart_at = Instant::now() + after;
-                    ongoing.repairs.push((restart_at, Repair::Restart(machine)));
+                    active.repairs.push((restart_at, Repair::Restart(machine)));
                 }
             }
         }
@@ -64,16 +62,19 @@ pub(crate) fn inflict(
             let members = cluster.members() as u32;
             for machine in 0..members {
                 let at = Instant::now() + length * machine / members;
-                ongoing.repairs.push((at, Repair::Stop(machine as usize)));
+                active.repairs.push((at, Repair::Stop(machine as usize)));
             }
         }
         Kind::Pause => {
             cluster.pause(machine);
-            ongoing.repairs.push((end, Repair::Resume(machine)));
+            active.repairs.push((end, Repair::Resume(machine)));
         }
-        Kind::Partition(shape, way) => {
-            partition(*shape, *way, machine, ongoing, cluster);
-            ongoing.repairs.push((end, Repair::Join));
+        Kind::Partition(shape, direction) => {
+            // Only the members are partitioned. Clients can still reach every member.
+            let members = cluster.members();
+            let links = blocked_links(*shape, *direction, machine, members, &mut active.rng);
+            cluster.cut(|from, to| links.contains(&(from, to)));
+            active.repairs.push((end, Repair::Join));
         }
         Kind::Reset => {
             for other in 0..cluster.machines() {
@@ -82,7 +83,7 @@ pub(crate) fn inflict(
         }
         Kind::SlowDisk(times) => {
             world::with(|world| world.disk_factor[machine] = *times as u32);
-            ongoing.repairs.push((end, Repair::Disk(machine)));
+            active.repairs.push((end, Repair::Disk(machine)));
         }
         Kind::FailedSync => world::with(|world| world.disks[machine].fail_next_sync()),
         Kind::Fuse(operations) => {
@@ -90,18 +91,6 @@ pub(crate) fn inflict(
         }
         other => unreachable!("{other:?} is rejected when the scenario is loaded"),
     }
-}
-
-/// Partitions the members. Clients can still reach every member.
-fn partition(
-    shape: Shape,
-    way: Way,
-    machine: usize,
-    ongoing: &mut ActiveFaults,
-    cluster: &Cluster,
-) {
-    let links = cut(shape, way, machine, cluster.members(), &mut ongoing.rng);
-    cluster.cut(|from, to| links.contains(&(from, to)));
 }
 
 /// Returns whether a fault of this kind can be injected only into a running process.
