@@ -1,0 +1,189 @@
+//! Builders for common etcd requests. Set other fields with struct update syntax, as in
+//! `RangeRequest { limit: 1, ..range("a", "b") }`.
+
+use bytes::Bytes;
+use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
+use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::authpb::Permission;
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use tokio_stream::StreamExt as _;
+use tonic::transport::Channel;
+use tonic::{Request, Streaming};
+
+fn bytes(data: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(data.as_ref())
+}
+
+/// Returns a plaintext gRPC connection to `host:port`, which is opened by its first request.
+pub fn channel(address: &str) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://{address}"));
+    endpoint.unwrap().connect_lazy()
+}
+
+/// Wraps `message` in a request with one metadata entry.
+pub fn with_metadata<T>(name: &'static str, value: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(name, value.parse().unwrap());
+    request
+}
+
+/// Wraps `message` in a request with an auth token, unless `token` is empty.
+pub fn with_token<T>(token: &str, message: T) -> Request<T> {
+    match token {
+        "" => Request::new(message),
+        token => with_metadata("token", token, message),
+    }
+}
+
+/// Writes one key.
+pub fn put(key: &str, value: impl AsRef<[u8]>) -> pb::PutRequest {
+    pb::PutRequest {
+        key: bytes(key),
+        value: bytes(value),
+        ..Default::default()
+    }
+}
+
+/// Reads one key.
+pub fn get(key: &str) -> pb::RangeRequest {
+    range(key, "")
+}
+
+/// Reads the keys in `[key, range_end)`.
+pub fn range(key: &str, range_end: &str) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: bytes(key),
+        range_end: bytes(range_end),
+        ..Default::default()
+    }
+}
+
+/// Deletes the keys in `[key, range_end)`, or only `key` if `range_end` is empty.
+pub fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest {
+        key: bytes(key),
+        range_end: bytes(range_end),
+        prev_kv: false,
+    }
+}
+
+/// Wraps a request for use in a transaction.
+pub fn operation(request: Operation) -> pb::RequestOp {
+    let request = Some(request);
+    pb::RequestOp { request }
+}
+
+/// Runs `requests` in a transaction without conditions.
+pub fn txn(requests: impl IntoIterator<Item = Operation>) -> pb::TxnRequest {
+    pb::TxnRequest {
+        success: requests.into_iter().map(operation).collect(),
+        ..Default::default()
+    }
+}
+
+/// Compacts up to `revision`, and responds only after the old revisions are removed.
+pub fn physical_compaction(revision: i64) -> pb::CompactionRequest {
+    let physical = true;
+    pb::CompactionRequest { revision, physical }
+}
+
+/// Grants a lease for ten minutes.
+pub fn lease_grant(id: i64) -> pb::LeaseGrantRequest {
+    pb::LeaseGrantRequest { ttl: 600, id }
+}
+
+/// Creates a watch on `[key, range_end)`. A `start_revision` of 0 means the next revision.
+pub fn watch(key: &str, range_end: &str, start_revision: i64) -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest {
+        key: bytes(key),
+        range_end: bytes(range_end),
+        start_revision,
+        ..Default::default()
+    };
+    let request_union = Some(RequestUnion::CreateRequest(create));
+    pb::WatchRequest { request_union }
+}
+
+/// Opens a stream that watches `key`, and returns its responses, starting with the confirmation.
+pub async fn open_watch(
+    channel: Channel,
+    key: &str,
+    start_revision: i64,
+) -> Streaming<pb::WatchResponse> {
+    let create = tokio_stream::once(watch(key, "", start_revision));
+    let requests = create.chain(tokio_stream::pending());
+    let responses = WatchClient::new(channel).watch(requests).await;
+    responses.unwrap().into_inner()
+}
+
+/// Returns the password that [`user_add`] gives to `user`.
+pub fn password(user: &str) -> String {
+    format!("password of {user}")
+}
+
+/// Adds a user with its [`password`].
+pub fn user_add(name: &str) -> pb::AuthUserAddRequest {
+    pb::AuthUserAddRequest {
+        name: name.into(),
+        password: password(name),
+        ..Default::default()
+    }
+}
+
+/// Sets a user's password to its [`password`], which invalidates the user's tokens.
+pub fn password_reset(name: &str) -> pb::AuthUserChangePasswordRequest {
+    pb::AuthUserChangePasswordRequest {
+        name: name.into(),
+        password: password(name),
+        ..Default::default()
+    }
+}
+
+/// Logs in.
+pub fn authenticate(name: &str, password: &str) -> pb::AuthenticateRequest {
+    let (name, password) = (name.into(), password.into());
+    pb::AuthenticateRequest { name, password }
+}
+
+/// Grants `role` to `user`.
+pub fn user_grant(user: &str, role: &str) -> pb::AuthUserGrantRoleRequest {
+    let (user, role) = (user.into(), role.into());
+    pb::AuthUserGrantRoleRequest { user, role }
+}
+
+/// Adds a role.
+pub fn role_add(name: &str) -> pb::AuthRoleAddRequest {
+    pb::AuthRoleAddRequest { name: name.into() }
+}
+
+/// Grants `role` the permission `kind` on `[key, range_end)`.
+pub fn role_grant(
+    role: &str,
+    kind: Type,
+    key: &str,
+    range_end: &str,
+) -> pb::AuthRoleGrantPermissionRequest {
+    let perm = Some(Permission {
+        perm_type: kind as i32,
+        key: bytes(key),
+        range_end: bytes(range_end),
+    });
+    let name = role.into();
+    pb::AuthRoleGrantPermissionRequest { name, perm }
+}
+
+/// Enables auth with two users: `root`, and `alice`, whose role `keeper` may read and write `k`.
+pub async fn enable_auth(channel: Channel) {
+    let mut auth = AuthClient::new(channel);
+    auth.role_add(role_add("keeper")).await.unwrap();
+    let grant = role_grant("keeper", Type::Readwrite, "k", "");
+    auth.role_grant_permission(grant).await.unwrap();
+    for (user, role) in [("root", "root"), ("alice", "keeper")] {
+        auth.user_add(user_add(user)).await.unwrap();
+        auth.user_grant_role(user_grant(user, role)).await.unwrap();
+    }
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+}
