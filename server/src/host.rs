@@ -11,13 +11,9 @@
 //! simulated time.
 
 #[cfg(not(madsim))]
-pub(crate) use self::real::{
-    MaybeSend, Runtime, Thread, entropy, exit, start_background, start_worker,
-};
+pub(crate) use self::real::*;
 #[cfg(madsim)]
-pub(crate) use self::simulated::{
-    MaybeSend, Runtime, Thread, entropy, exit, start_background, start_worker,
-};
+pub(crate) use self::simulated::*;
 
 use std::time::Instant;
 
@@ -27,27 +23,16 @@ use crate::priority::ThreadPriority;
 
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
-/// The stack size of threads that may apply entries. Applying a transaction is recursive, and etcd
-/// accepts transactions nested 4,998 deep. Untouched stack pages cost no memory.
-pub(crate) const APPLY_STACK_BYTES: usize = 64 << 20;
-
 /// The logic of a thread that processes batches from a [`Queue`](crate::queue::Queue).
+#[cfg_attr(madsim, expect(dead_code, reason = "simulated workers share a thread"))]
 pub(crate) trait Worker: MaybeSend + 'static {
     /// The type of the queued items.
     type Item: Send + 'static;
 
     /// The scheduling priority of the worker's thread.
-    #[cfg_attr(
-        madsim,
-        expect(dead_code, reason = "all tasks of a simulated member share one thread")
-    )]
     const PRIORITY: ThreadPriority = ThreadPriority::Usual;
 
     /// The stack size of the worker's thread. The default is the same as Rust's.
-    #[cfg_attr(
-        madsim,
-        expect(dead_code, reason = "all tasks of a simulated member share one thread")
-    )]
     const STACK_BYTES: usize = DEFAULT_STACK_BYTES;
 
     /// Called once on the worker's thread, before the first batch.
@@ -60,10 +45,6 @@ pub(crate) trait Worker: MaybeSend + 'static {
 
     /// Returns whether the batch is cheap enough for the producer to run inline instead of waking
     /// the worker's thread.
-    #[cfg_attr(
-        madsim,
-        expect(dead_code, reason = "all tasks of a simulated member share one thread")
-    )]
     fn can_run_inline(&self, _batch: &[Self::Item]) -> bool {
         false
     }
@@ -188,10 +169,7 @@ mod real {
     }
 
     /// A single-threaded runtime whose thread has not been started yet.
-    pub(crate) struct Runtime {
-        runtime: tokio::runtime::Runtime,
-        stack_bytes: usize,
-    }
+    pub(crate) struct Runtime(tokio::runtime::Runtime);
 
     impl Runtime {
         pub(crate) fn new() -> io::Result<Self> {
@@ -201,23 +179,12 @@ mod real {
                 .event_interval(EVENT_INTERVAL)
                 .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
                 .on_thread_start(|| ThreadPriority::Background.set_for_current_thread());
-            Ok(Self {
-                runtime: builder.build()?,
-                stack_bytes: DEFAULT_STACK_BYTES,
-            })
-        }
-
-        /// Sets the stack size of the runtime's thread.
-        pub(crate) fn with_stack(self, stack_bytes: usize) -> Self {
-            Self {
-                stack_bytes,
-                ..self
-            }
+            builder.build().map(Self)
         }
 
         /// Returns a handle for spawning tasks on the runtime.
         pub(crate) fn handle(&self) -> tokio::runtime::Handle {
-            self.runtime.handle().clone()
+            self.0.handle().clone()
         }
 
         /// Starts the runtime's thread, which exits when the future returned by `body` completes.
@@ -227,9 +194,9 @@ mod real {
             priority: ThreadPriority,
             body: impl FnOnce() -> F + Send + 'static,
         ) -> io::Result<Thread> {
-            Thread::start(name, self.stack_bytes, move || {
+            Thread::start(name, DEFAULT_STACK_BYTES, move || {
                 priority.set_for_current_thread();
-                self.runtime.block_on(async {
+                self.0.block_on(async {
                     tokio::spawn(collect_when_idle());
                     body().await;
                 });
@@ -313,11 +280,6 @@ mod simulated {
         /// Never fails. The signature matches the real implementation.
         pub(crate) fn new() -> io::Result<Self> {
             Ok(Self)
-        }
-
-        /// Does nothing, because tasks have no stack of their own.
-        pub(crate) fn with_stack(self, _stack_bytes: usize) -> Self {
-            self
         }
 
         /// Returns the runtime of the simulated machine.

@@ -28,7 +28,7 @@ use crate::config::ETCD_VERSION;
 use crate::corruption_check::{self, HashQuery};
 use crate::driver::snapshots::SnapshotReceiver;
 use crate::event_loop::{EventLoop, LoopParts};
-use crate::host::{APPLY_STACK_BYTES, Runtime, Thread};
+use crate::host::{Runtime, Thread};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::services;
@@ -80,8 +80,7 @@ struct PeerListeners {
 impl PeerThread {
     /// Creates the transport and starts the thread.
     pub(crate) fn start(parts: PeerParts) -> std::io::Result<Self> {
-        // This thread may apply entries inline, so it needs the same stack as the consensus thread.
-        let runtime = Runtime::new()?.with_stack(APPLY_STACK_BYTES);
+        let runtime = Runtime::new()?;
         let (inbox, state) = (
             Arc::clone(&parts.event_loop.inbox),
             Arc::clone(&parts.event_loop.state),
@@ -147,7 +146,7 @@ fn deliver(
             }
         }
     }
-    inbox.append_or_run_inline(&mut inputs);
+    inbox.append(&mut inputs);
 }
 
 async fn serve(

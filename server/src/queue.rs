@@ -6,8 +6,9 @@
 //! limits its work in flight.
 //!
 //! Waking a thread costs more than processing a small batch. A sleeping consumer therefore parks
-//! its worker in the queue, and a producer with a cheap batch may run that worker inline. Only one
-//! thread holds the worker at a time.
+//! its worker in the queue, and a producer with a cheap batch may run that worker inline. The worker
+//! is moved out of the queue while it runs, so only one thread can have it. Only event loops do
+//! this, from their tick task, where they hold no locks.
 
 use std::fmt;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -44,6 +45,8 @@ impl<T> fmt::Debug for dyn InlineWorker<T> {
         out.write_str("InlineWorker")
     }
 }
+
+type Guard<'a, T> = MutexGuard<'a, QueueState<T>>;
 
 #[derive(Debug)]
 struct QueueState<T> {
@@ -155,22 +158,10 @@ impl<T> Queue<T> {
                 return false;
             }
             state.asleep = true;
-            state = match deadline {
-                None => self
-                    .arrived
-                    .wait(state)
-                    .unwrap_or_else(PoisonError::into_inner),
-                Some(deadline) => {
-                    let timeout = deadline.saturating_duration_since(Instant::now());
-                    if timeout.is_zero() {
-                        break;
-                    }
-                    self.arrived
-                        .wait_timeout(state, timeout)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
-                }
-            };
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                break;
+            }
+            state = self.wait(state, deadline);
         }
         state.asleep = false;
         std::mem::swap(&mut state.items, into);
@@ -194,24 +185,17 @@ impl<T> Queue<T> {
             let due = |it: Option<Instant>| it.map_or(until, |deadline| deadline.min(until));
             state.wake_at = state.parked_worker.as_ref().map(|it| due(it.deadline()));
             state.asleep = true;
-            let Some(wake_at) = state.wake_at else {
-                let woken = self.arrived.wait(state);
-                state = woken.unwrap_or_else(PoisonError::into_inner);
-                continue;
-            };
-            let timeout = wake_at.saturating_duration_since(Instant::now());
-            if timeout.is_zero() || state.closed || !state.items.is_empty() {
+            // Without a time, a producer is running the worker, and wakes this thread afterward.
+            let wake_at = state.wake_at;
+            let has_work = state.closed || !state.items.is_empty();
+            if wake_at.is_some_and(|wake_at| has_work || wake_at <= Instant::now()) {
                 break;
             }
-            let woken = self.arrived.wait_timeout(state, timeout);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state = self.wait(state, wake_at);
         }
         state.asleep = false;
         std::mem::swap(&mut state.items, into);
-        let worker = state
-            .parked_worker
-            .take()
-            .expect("the loop exits only while the worker is parked");
+        let worker = state.parked_worker.take().expect("the worker is parked");
         (worker, !state.closed || !into.is_empty())
     }
 
@@ -243,11 +227,23 @@ impl<T> Queue<T> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
+    fn wait<'a>(&self, state: Guard<'a, T>, until: Option<Instant>) -> Guard<'a, T> {
+        let Some(until) = until else {
+            return self
+                .arrived
+                .wait(state)
+                .unwrap_or_else(PoisonError::into_inner);
+        };
+        let timeout = until.saturating_duration_since(Instant::now());
+        let woken = self.arrived.wait_timeout(state, timeout);
+        woken.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    fn lock(&self) -> Guard<'_, T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wake(&self, mut state: MutexGuard<'_, QueueState<T>>) {
+    fn wake(&self, mut state: Guard<'_, T>) {
         let asleep = !state.is_running_inline && std::mem::take(&mut state.asleep);
         drop(state);
         if asleep {

@@ -7,13 +7,13 @@
 //! ```
 //!
 //! Each destination receives one batch and at most one wakeup. The thread never touches a file or a
-//! socket, and blocks only on its inbox (in `host`). While it sleeps, another thread may run a
-//! cheap batch inline (see `queue`).
+//! socket, and blocks only on its inbox (in `host`). While it sleeps, an event loop may run its
+//! own batch of requests inline (see `inline`).
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::boundary::{Input, Output, Request};
+use quorate_core::boundary::{Input, Output};
 use quorate_core::member::version::major_minor;
 use quorate_core::node::{Node, Status};
 use quorate_core::policy::Decision;
@@ -23,22 +23,18 @@ use tracing::{error, info, warn};
 
 use super::batching::ProposalBatcher;
 use super::checkpointer;
+use super::inline::InlinePolicy;
 use super::peers::PeerOutbox;
 use super::tickets::slot_of;
 use crate::clock::{Clock, stopwatch};
 use crate::config::ETCD_VERSION;
 use crate::corruption_check::{self, HashQuery};
-use crate::host::{APPLY_STACK_BYTES, Worker};
+use crate::host::Worker;
 use crate::log::lines;
 use crate::mailbox::{Mailbox, Reply};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::ServerState;
-
-/// The most entries that another thread applies inline. Applying this many takes about as long as
-/// waking a thread. Larger batches go to the consensus thread, so that the WAL and peer threads can
-/// continue in parallel.
-const INLINE_ENTRIES_MAX: u64 = 16;
 
 /// The destinations of the node's outputs.
 #[derive(Debug)]
@@ -77,7 +73,9 @@ impl Worker for Consensus {
 
     const PRIORITY: ThreadPriority = ThreadPriority::First;
 
-    const STACK_BYTES: usize = APPLY_STACK_BYTES;
+    /// Applying a transaction is recursive, and etcd accepts transactions nested 4,998 deep.
+    /// Untouched stack pages cost no memory.
+    const STACK_BYTES: usize = 64 << 20;
 
     fn on_start(&self) {
         self.state.metrics.vitals.waits.watch("consensus");
@@ -89,8 +87,8 @@ impl Worker for Consensus {
     }
 
     fn can_run_inline(&self, inputs: &[Input]) -> bool {
-        let Status { last, applied, .. } = &self.published;
-        !self.node.counts().is_compacting && are_cheap(inputs, last.0.0.saturating_sub(applied.0))
+        let is_compacting = self.node.counts().is_compacting;
+        InlinePolicy { is_compacting }.allows(inputs)
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {
@@ -286,23 +284,6 @@ impl Consensus {
     }
 }
 
-/// Returns whether `inputs` are cheap enough to run inline, given `unapplied` entries in the Raft
-/// log. A request never causes entries to be applied directly, so IO threads never apply any.
-fn are_cheap(inputs: &[Input], mut unapplied: u64) -> bool {
-    inputs.iter().all(|input| match input {
-        Input::Request { request, .. } => matches!(
-            request,
-            Request::Propose(_) | Request::ReadIndex | Request::LeaseRenew(_)
-        ),
-        Input::Written(_) => unapplied <= INLINE_ENTRIES_MAX,
-        Input::Receive { message, .. } => {
-            unapplied += message.entries.len() as u64;
-            unapplied <= INLINE_ENTRIES_MAX
-        }
-        _ => false,
-    })
-}
-
 fn log_leader(before: &Status, after: &Status) {
     let id = |status: &Status| {
         status
@@ -345,48 +326,5 @@ fn log_versions(before: &Status, after: &Status) {
             "server-version" = ETCD_VERSION,
             "The server is ready to downgrade"
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::types::{MemberId, Ticket, WriteNumber};
-    use quorate_proto::raftpb::{Entry, Message};
-
-    use super::*;
-
-    #[test]
-    fn only_simple_requests_and_small_applies_run_inline() {
-        let input_for = |request| Input::Request {
-            ticket: Ticket(1),
-            request,
-        };
-        let append = |entries| Input::Receive {
-            from: MemberId(2),
-            message: Message {
-                entries: vec![Entry::default(); entries],
-                ..Message::default()
-            },
-        };
-        assert!(are_cheap(&[input_for(Request::ReadIndex)], 1_000));
-        assert!(!are_cheap(
-            &[
-                input_for(Request::ReadIndex),
-                input_for(Request::LeaseLeases)
-            ],
-            0
-        ));
-        assert!(are_cheap(
-            &[Input::Written(WriteNumber(1))],
-            INLINE_ENTRIES_MAX
-        ));
-        assert!(!are_cheap(
-            &[Input::Written(WriteNumber(1))],
-            INLINE_ENTRIES_MAX + 1
-        ));
-        assert!(are_cheap(&[append(1), append(1)], INLINE_ENTRIES_MAX - 2));
-        assert!(!are_cheap(&[append(1), append(1)], INLINE_ENTRIES_MAX - 1));
-        // The transport may report this while holding its locks, so it must never run inline.
-        assert!(!are_cheap(&[Input::Unreachable(MemberId(2))], 0));
     }
 }

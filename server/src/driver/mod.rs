@@ -6,6 +6,7 @@ pub(crate) mod checkpointer;
 pub(crate) mod compression;
 pub(crate) mod consensus;
 pub(crate) mod incremental_sync;
+mod inline;
 pub(crate) mod peers;
 mod segments;
 pub(crate) mod snapshots;

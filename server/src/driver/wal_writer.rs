@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::segments::SegmentWorker;
 use crate::clock::stopwatch;
-use crate::host::{self, APPLY_STACK_BYTES, SharedDisk, Worker};
+use crate::host::{self, SharedDisk, Worker};
 use crate::log::lines;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
@@ -41,9 +41,6 @@ impl<D: SharedDisk> Worker for WalWriter<D> {
     type Item = Work;
 
     const PRIORITY: ThreadPriority = ThreadPriority::First;
-
-    /// This thread may apply entries inline, so it needs the same stack as the consensus thread.
-    const STACK_BYTES: usize = APPLY_STACK_BYTES;
 
     fn work(&mut self, batch: &mut Vec<Work>) {
         if let Err(error) = self.process_batch(batch) {
@@ -104,7 +101,7 @@ impl<D: SharedDisk> WalWriter<D> {
         self.replica.finish(&mut self.completions)?;
         syncs.inspect(|syncs| syncs.end(stopwatch()));
         self.report_batch();
-        self.inbox.append_or_run_inline(&mut self.completions);
+        self.inbox.append(&mut self.completions);
         for copied in self.replica.take_copied() {
             // The send fails if the backup has already stopped.
             let _ = self.copies.send(copied);

@@ -1,0 +1,61 @@
+//! Caller-runs policy: which batches an event loop may pass to the node on its own thread.
+//!
+//! Waking the consensus thread takes longer than starting a read, so running the node inline lowers
+//! the latency of a lightly loaded member. Only inputs that take constant time qualify. Inputs that
+//! can commit entries never do, so entries are always applied on the consensus thread.
+
+use quorate_core::boundary::{Input, Request};
+
+/// The state of the node that determines whether a batch may run inline.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InlinePolicy {
+    /// Whether a compaction is in progress. Any batch may then run one of its steps.
+    pub(super) is_compacting: bool,
+}
+
+impl InlinePolicy {
+    pub(super) fn allows(self, inputs: &[Input]) -> bool {
+        !self.is_compacting && inputs.iter().all(is_cheap)
+    }
+}
+
+fn is_cheap(input: &Input) -> bool {
+    use Request::{LeaseRenew, Propose, ReadIndex};
+    matches!(
+        input,
+        Input::Request {
+            request: Propose(_) | ReadIndex | LeaseRenew(_),
+            ..
+        }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::types::{MemberId, Ticket, WriteNumber};
+
+    use super::*;
+
+    fn request(request: Request) -> Input {
+        let ticket = Ticket(1);
+        Input::Request { ticket, request }
+    }
+
+    #[test]
+    fn only_constant_time_requests_run_inline_and_never_during_compaction() {
+        let allows =
+            |is_compacting, inputs: &[Input]| InlinePolicy { is_compacting }.allows(inputs);
+        let read = || request(Request::ReadIndex);
+        assert!(allows(false, &[read(), read()]));
+        assert!(!allows(true, &[read()]));
+        let (from, message) = (MemberId(2), Default::default());
+        for expensive in [
+            request(Request::LeaseLeases),
+            Input::Written(WriteNumber(1)),
+            Input::Receive { from, message },
+            Input::Unreachable(from),
+        ] {
+            assert!(!allows(false, &[read(), expensive]));
+        }
+    }
+}
