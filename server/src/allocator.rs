@@ -1,18 +1,15 @@
-//! Bindings to mimalloc: its settings under rlimits, allocation failures, and returning free memory
-//! to the kernel.
+//! Manages mimalloc: reports allocation failures, and returns free memory to the kernel.
 //!
 //! mimalloc caches free pages per thread, and a thread reclaims blocks that other threads freed
 //! only when it next allocates. An idle thread rarely allocates, so a member would keep its peak
 //! memory usage forever. Each thread therefore releases its free pages when it becomes idle.
 
-use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::fs;
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-// Links mimalloc, whose C functions are declared below.
-use mimalloc as _;
-use rustix::process::{Resource, getrlimit};
+use crate::sys::{self, mi_collect};
 
 /// The interval between two checks of whether a thread is idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,48 +20,12 @@ const IDLE_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 /// The CPU time that a thread must use between two collections, which take a few milliseconds each.
 const COLLECT_CPU_TIME_MIN: Duration = Duration::from_millis(50);
 
-/// `mi_option_arena_reserve` of `mimalloc.h`: the KiB of address space that are reserved at a time.
-const OPTION_ARENA_RESERVE: c_int = 23;
-
-/// The default of 1 GiB can leave nothing for stacks and mapped files.
-const LIMITED_ARENA_KIB: c_long = 32 << 10;
-
 /// Several times the length of mimalloc's statistics as JSON.
 const STATISTICS_BYTES: usize = 64 << 10;
 
-unsafe extern "C" {
-    /// Releases the calling thread's free pages. Does nothing if mimalloc is not the global
-    /// allocator.
-    safe fn mi_collect(force: bool);
-    fn mi_option_set_default(option: c_int, value: c_long);
-    fn mi_register_error(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void);
-    fn mi_stats_get_json(size: usize, buffer: *mut c_char) -> *mut c_char;
-}
-
-/// The Rust runtime allocates before `main`, and that reserves the first arena.
-#[used]
-#[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
-static BEFORE_MAIN: extern "C" fn() = adapt_to_rlimits;
-
-/// Rlimits count reserved address space, so allocators must reserve it sparingly.
-extern "C" fn adapt_to_rlimits() {
-    let is_limited = |resource| getrlimit(resource).current.is_some();
-    if is_limited(Resource::Data) || is_limited(Resource::As) {
-        // SAFETY: The call takes only numbers, and no other thread exists yet.
-        unsafe { mi_option_set_default(OPTION_ARENA_RESERVE, LIMITED_ARENA_KIB) };
-    }
-    // glibc reserves 64 MiB for each thread that calls its `malloc`.
-    #[cfg(target_env = "gnu")]
-    if is_limited(Resource::As) {
-        // SAFETY: The call takes only numbers.
-        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
-    }
-}
-
 /// Installs a handler that logs a fatal error before a failed allocation aborts the process.
 pub(crate) fn log_failures() {
-    // SAFETY: The handler has the expected signature and ignores the argument.
-    unsafe { mi_register_error(on_error, std::ptr::null_mut()) };
+    sys::on_allocator_error(on_error);
 }
 
 /// Aborts here, because Rust's own handler bypasses the log outputs and hangs on a stalled stderr.
@@ -80,8 +41,7 @@ extern "C" fn on_error(code: c_int, _: *mut c_void) {
 /// The address space that the allocator has reserved, whether it is in use or free.
 pub(crate) fn reserved_bytes() -> Option<u64> {
     let mut buffer = vec![0_u8; STATISTICS_BYTES];
-    // SAFETY: mimalloc writes at most `buffer.len()` bytes and does not keep the pointer.
-    unsafe { mi_stats_get_json(buffer.len(), buffer.as_mut_ptr().cast()) };
+    sys::allocator_statistics(&mut buffer);
     let json = CStr::from_bytes_until_nul(&buffer).ok()?.to_str().ok()?;
     // Parses only this object: the whole text is long, and this runs up to 20 times a second.
     let reserved = json
@@ -185,10 +145,7 @@ mod tests {
     /// Pins the format of the statistics, which a new mimalloc may change.
     #[test]
     fn mimalloc_reports_its_reserved_bytes() {
-        unsafe extern "C" {
-            safe fn mi_malloc(size: usize) -> *mut c_void;
-        }
-        assert!(!mi_malloc(1 << 20).is_null());
+        assert!(!sys::testing::mi_malloc(1 << 20).is_null());
         assert!(reserved_bytes() >= Some(1 << 20));
     }
 

@@ -30,7 +30,7 @@ pub(crate) trait Worker: MaybeSend + 'static {
     type Item: Send + 'static;
 
     /// The scheduling priority of the worker's thread.
-    const PRIORITY: ThreadPriority = ThreadPriority::Usual;
+    const PRIORITY: ThreadPriority = ThreadPriority::Normal;
 
     /// The stack size of the worker's thread. The default is the same as Rust's.
     const STACK_BYTES: usize = DEFAULT_STACK_BYTES;

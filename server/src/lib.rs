@@ -15,7 +15,6 @@
 
 mod accounting;
 #[cfg(not(madsim))]
-#[expect(unsafe_code, reason = "calls mimalloc's C API")]
 mod allocator;
 pub mod auth;
 #[cfg(not(madsim))]
@@ -33,10 +32,6 @@ mod corruption_check;
 #[cfg(madsim)]
 mod director;
 #[cfg(not(madsim))]
-#[expect(
-    unsafe_code,
-    reason = "memory maps, and locks that the standard library does not offer"
-)]
 pub mod disk;
 pub mod driver;
 mod event_loop;
@@ -74,6 +69,9 @@ pub mod simulated;
 pub mod spans;
 mod start_error;
 pub mod state;
+#[cfg(not(madsim))]
+#[expect(unsafe_code, reason = "wraps system calls and C functions")]
+mod sys;
 pub mod vitals;
 
 #[cfg(not(madsim))]

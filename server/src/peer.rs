@@ -98,7 +98,7 @@ impl PeerThread {
             events,
         ));
         let (stop, stopped) = watch::channel(false);
-        let thread = runtime.start("peers", ThreadPriority::Usual, {
+        let thread = runtime.start("peers", ThreadPriority::Normal, {
             let transport = Arc::clone(&transport);
             move || {
                 let (snapshots, hash_queries) = (parts.snapshots, parts.hash_queries);

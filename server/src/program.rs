@@ -89,7 +89,10 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
             arguments,
         );
     }
-    disk::sigbus::install_handler();
+    if let Err(error) = disk::sigbus::install_handler() {
+        lines::fatal("cannot start", &error);
+        return ExitCode::FAILURE;
+    }
     lines::running(arguments);
     lines::notices(&config.notices);
     match run::run(config, arguments) {

@@ -6,11 +6,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use memmap2::{Advice, UncheckedAdvice};
+use memmap2::Advice;
 use quorate_core::disk::Content;
 
 use super::mappings::Mapping;
 use super::truncation;
+use crate::sys;
 
 /// Only files larger than this keep a descriptor open for incremental truncation. This excludes WAL
 /// segments, of which there may be hundreds.
@@ -70,10 +71,7 @@ impl Mapped {
     /// Releases the resident pages of the map. They are faulted in again on the next access.
     pub fn release(&self) {
         if let Some(map) = &self.map {
-            // SAFETY: The map is shared and its file does not change, so a released page is faulted
-            // in again with the same bytes.
-            let released = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
-            drop(released); // The call is only a hint.
+            sys::release_pages(map);
         }
     }
 
@@ -110,6 +108,7 @@ mod tests {
     use tempfile::NamedTempFile;
 
     use super::*;
+    use crate::sys::testing::cached_pages;
 
     /// Returns a file of `length` incompressible bytes, and those bytes.
     fn random_file(length: usize) -> (NamedTempFile, Vec<u8>) {
@@ -118,17 +117,6 @@ mod tests {
         let mut file = NamedTempFile::new().unwrap();
         file.write_all(&bytes).unwrap();
         (file, bytes)
-    }
-
-    /// Returns how many pages of `map` are in the page cache.
-    fn cached_pages(map: &[u8]) -> usize {
-        let mut pages = vec![0_u8; map.len().div_ceil(4096)];
-        let start = map.as_ptr().cast_mut().cast();
-        // SAFETY: The call writes one byte per page of the map, and pages are at least 4096 bytes,
-        // so the buffer is large enough.
-        let result = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
-        assert_eq!(result, 0, "{}", io::Error::last_os_error());
-        pages.iter().filter(|page| *page & 1 == 1).count()
     }
 
     #[test]
@@ -142,7 +130,7 @@ mod tests {
         let before = cached_pages(content.bytes());
         let part = &content.bytes()[2_000_000..2_015_000];
         content.prefetch(part);
-        content.prefetch(b"what lies elsewhere");
+        content.prefetch(b"not part of the map");
         assert!(*part == bytes[2_000_000..2_015_000]);
         let after = cached_pages(content.bytes());
         assert!(after <= before + 5, "{before} pages, then {after}");

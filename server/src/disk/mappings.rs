@@ -36,11 +36,7 @@ pub(super) struct Mapping {
 impl Mapping {
     pub(super) fn new(file: &File) -> io::Result<Self> {
         let claim = Claim::shared(file)?;
-        // SAFETY: A mapping is sound as long as the file is not truncated and the bytes that are
-        // read do not change. The claim keeps this process from truncating a replaced file, and
-        // the file locks keep other processes away. Checkpoints and backups are immutable. WAL
-        // segments are append-only, and their readers look only at the part that is written.
-        let map = unsafe { Mmap::map(file) }?;
+        let map = crate::sys::map(file)?;
         Ok(Self { map, _claim: claim })
     }
 }

@@ -21,22 +21,18 @@ mod zeros;
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use quorate_core::checkpoint;
+use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
 pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::zeros::WriteMode;
 use crate::vitals::Activity;
-
-/// The file that etcd locks first.
-const DATABASE: &str = "member/snap/db";
 
 /// The same file mode as etcd's, which keeps other users from reading the data.
 const FILE_MODE: u32 = 0o600;
@@ -370,7 +366,7 @@ impl MmapFile {
         {
             return Ok(());
         }
-        match lock_segment(&self.file) {
+        match crate::sys::lock_description(&self.file) {
             Ok(()) => Ok(()),
             Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
                 Err(locked_error(&self.path))
@@ -396,27 +392,6 @@ fn flock_exclusive(file: &File, path: &str) -> Result<(), DiskError> {
         Err(TryLockError::WouldBlock) => Err(locked_error(path)),
         Err(TryLockError::Error(error)) => Err(failed("lock", path, &error)),
     }
-}
-
-/// Takes an open file description (OFD) lock, as etcd does on WAL segments. OFD locks are
-/// independent of `flock`.
-#[cfg(target_os = "linux")]
-fn lock_segment(file: &File) -> io::Result<()> {
-    // SAFETY: `flock` contains only integers, so all zeros is a valid value.
-    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    lock.l_type = libc::F_WRLCK as libc::c_short;
-    lock.l_whence = libc::SEEK_SET as libc::c_short;
-    // SAFETY: The descriptor is open as long as `file` is, and `lock` outlives the call, which only
-    // reads it.
-    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn lock_segment(file: &File) -> io::Result<()> {
-    file.try_lock().map_err(io::Error::from)
 }
 
 fn locked_error(path: &str) -> DiskError {

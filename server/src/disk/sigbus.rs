@@ -2,51 +2,37 @@
 //!
 //! If a device fails or a mapped file is truncated, no call returns an error. The thread that
 //! touches the page receives `SIGBUS`, which would otherwise kill the process without any message.
+//! A signal handler must not allocate or take locks, so it sends the address to a thread that does
+//! the logging.
 
-use std::ffi::{c_int, c_void};
+use std::io::{self, Read as _};
+use std::os::unix::net::UnixStream;
 
 use crate::log::lines;
+use crate::sys;
 
-/// If logging hangs for this long, `SIGALRM` kills the process.
-const LOG_TIMEOUT_SECONDS: u32 = 5;
+/// Small, because rlimits count stacks.
+const STACK_BYTES: usize = 256 << 10;
 
-/// Installs the `SIGBUS` handler for the whole process.
-pub(crate) fn install_handler() {
-    let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
-    // SAFETY: All zeros is a valid `sigaction`, with an empty mask. The handler has the signature
-    // that `SA_SIGINFO` asks for.
-    unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        action.sa_sigaction = handler as usize;
-        action.sa_flags = libc::SA_SIGINFO;
-        libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut());
-    }
+/// Starts the reporting thread, and installs the `SIGBUS` handler for the whole process.
+pub(crate) fn install_handler() -> io::Result<()> {
+    let (sender, receiver) = UnixStream::pair()?;
+    let thread = std::thread::Builder::new().name("sigbus".to_owned());
+    thread.stack_size(STACK_BYTES).spawn(|| report(receiver))?;
+    sys::report_bus_errors_to(sender);
+    Ok(())
 }
 
-/// Logs the file that caused the fault, then re-raises the signal with its default action.
-///
-/// A fault in a data file interrupts only the code that reads that file, so the handler may
-/// allocate and log as a panic would. Other kinds of `SIGBUS` can interrupt any code, and are
-/// re-raised without logging.
-extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
-    // SAFETY: The kernel passes a valid `siginfo_t`, and `si_addr` is set for `BUS_ADRERR`.
-    let address = unsafe { ((*info).si_code == libc::BUS_ADRERR).then(|| (*info).si_addr()) };
-    if let Some(address) = address {
-        // Set a timeout in case logging deadlocks: the executable is memory-mapped too, and can
-        // fault while the logger's lock is held.
-        // SAFETY: The call takes only an integer.
-        unsafe { libc::alarm(LOG_TIMEOUT_SECONDS) };
-        let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
-        let maps = String::from_utf8_lossy(&maps);
-        let file = file_at(&maps, address.addr()).unwrap_or("a memory-mapped file");
-        let error = format!("{file}: the storage device failed or the file was truncated (SIGBUS)");
-        lines::fatal("cannot read a memory-mapped file; exiting", &error);
-    }
-    // SAFETY: Both calls take only integers. The signal is delivered when this handler returns.
-    unsafe {
-        libc::signal(signal, libc::SIG_DFL);
-        libc::raise(signal);
-    }
+/// Logs the first fault. Closing `socket` then lets the handler kill the process.
+fn report(mut socket: UnixStream) -> io::Result<()> {
+    let mut address = [0; size_of::<usize>()];
+    socket.read_exact(&mut address)?;
+    let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
+    let maps = String::from_utf8_lossy(&maps);
+    let file = file_at(&maps, usize::from_ne_bytes(address)).unwrap_or("a memory-mapped file");
+    let error = format!("{file}: the storage device failed or the file was truncated (SIGBUS)");
+    lines::fatal("cannot read a memory-mapped file; exiting", &error);
+    Ok(())
 }
 
 /// Returns the file that is mapped at `address`. `maps` is the text of `/proc/self/maps`, with

@@ -467,7 +467,7 @@ fn truncated_mapped_file_is_named_in_the_fatal_log() {
     const DIRECTORY: &str = "DIRECTORY_OF_THE_MEMBER";
     if let Some(directory) = std::env::var_os(DIRECTORY) {
         crate::log::init(&crate::config::LogConfig::default()).unwrap();
-        sigbus::install_handler();
+        sigbus::install_handler().unwrap();
         let mut disk = MmapDisk::open(directory).unwrap();
         let view = recover_with_value(&mut disk, &[7; 5_000]);
         disk.open(DATABASE).unwrap().truncate(0).unwrap();

@@ -4,7 +4,6 @@
 //! stalls the device for about 100 ms, which delays every WAL sync.
 
 use std::fs::File;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::thread;
 use std::time::Instant;
@@ -15,6 +14,26 @@ use super::mappings::Claim;
 
 /// The bytes freed per step. A device discards this much in about 2 ms.
 const STEP_BYTES: u64 = if cfg!(test) { 4096 } else { 16 << 20 };
+
+/// The facts that determine whether and how a file is truncated.
+#[derive(Clone, Copy, Debug)]
+struct FileState {
+    length: u64,
+    links: u64,
+    /// Whether it is certain that no process has another descriptor or mapping of the file.
+    is_only_user: bool,
+}
+
+impl FileState {
+    /// Returns the lengths to truncate the file to, in order. Closing the file frees the rest.
+    fn truncation_steps(self) -> impl Iterator<Item = u64> {
+        let steps = match self.links == 0 && self.is_only_user {
+            true => self.length.saturating_sub(1) / STEP_BYTES,
+            false => 0,
+        };
+        (1..=steps).map(move |step| self.length - step * STEP_BYTES)
+    }
+}
 
 /// Truncates and closes an unlinked file on a new thread.
 pub(super) fn close_gradually(file: File) {
@@ -40,12 +59,12 @@ pub(super) fn truncate_gradually(file: &File) {
     let Some(_claim) = Claim::exclusive(file) else {
         return;
     };
-    if metadata.nlink() > 0 || !has_reliable_leases(file) || !is_only_user(file) {
-        return;
-    }
-    let mut length = metadata.len();
-    while length > STEP_BYTES {
-        length -= STEP_BYTES;
+    let file_state = FileState {
+        length: metadata.len(),
+        links: metadata.nlink(),
+        is_only_user: metadata.nlink() == 0 && is_only_user(file),
+    };
+    for length in file_state.truncation_steps() {
         let started = Instant::now();
         if file.set_len(length).is_err() {
             return;
@@ -72,22 +91,10 @@ pub(super) fn has_reliable_leases(_: &File) -> bool {
     false
 }
 
-/// Returns whether no process has another descriptor or mapping of the file. The kernel grants a
-/// write lease only in that case.
+/// Returns whether a file lease proves that no process has another descriptor or mapping.
 #[cfg(target_os = "linux")]
 fn is_only_user(file: &File) -> bool {
-    /// The libc crate lacks this constant on most targets. Its value is the same on all supported
-    /// ones.
-    const F_SETSIG: libc::c_int = 10;
-    let set = |command: libc::c_int, value: libc::c_int| {
-        // SAFETY: The descriptor is open as long as `file` is, and the call takes only integers.
-        unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 }
-    };
-    // Opening the file while the lease is held signals this process. Use SIGURG, which is ignored
-    // by default.
-    set(F_SETSIG, libc::SIGURG)
-        && set(libc::F_SETLEASE, libc::F_WRLCK)
-        && set(libc::F_SETLEASE, libc::F_UNLCK)
+    has_reliable_leases(file) && crate::sys::probe_write_lease(file).is_ok()
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -97,8 +104,6 @@ fn is_only_user(_: &File) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use memmap2::Mmap;
-
     use super::*;
 
     const LENGTH: u64 = 10 * STEP_BYTES;
@@ -118,6 +123,27 @@ mod tests {
     }
 
     #[test]
+    fn steps_stop_short_of_zero_and_need_an_unreferenced_file() {
+        let steps = |length, links, is_only_user| -> Vec<u64> {
+            let state = FileState {
+                length,
+                links,
+                is_only_user,
+            };
+            state.truncation_steps().collect()
+        };
+        assert_eq!(steps(2 * STEP_BYTES + 1, 0, true), [STEP_BYTES + 1, 1]);
+        for none in [
+            steps(0, 0, true),
+            steps(STEP_BYTES, 0, true),
+            steps(LENGTH, 1, true),
+            steps(LENGTH, 0, false),
+        ] {
+            assert!(none.is_empty());
+        }
+    }
+
+    #[test]
     fn unreferenced_file_is_truncated_in_steps() {
         let can_shrink = has_reliable_leases(&tempfile::tempfile().unwrap());
         let expected = if can_shrink { STEP_BYTES } else { LENGTH };
@@ -132,12 +158,7 @@ mod tests {
             std::fs::hard_link(path, path.with_extension("link")).unwrap();
         });
         assert_eq!(linked.0, LENGTH);
-        let mapped = length_after(|path| {
-            let file = File::open(path).unwrap();
-            // SAFETY: The file is not modified while it is mapped, which is the property under
-            // test.
-            unsafe { Mmap::map(&file) }.unwrap()
-        });
+        let mapped = length_after(|path| crate::sys::map(&File::open(path).unwrap()).unwrap());
         assert_eq!(mapped.0, LENGTH);
         assert!(mapped.1.iter().all(|byte| *byte == 7));
     }

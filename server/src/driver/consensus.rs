@@ -71,7 +71,7 @@ pub(crate) struct Consensus {
 impl Worker for Consensus {
     type Item = Input;
 
-    const PRIORITY: ThreadPriority = ThreadPriority::First;
+    const PRIORITY: ThreadPriority = ThreadPriority::Critical;
 
     /// Applying a transaction is recursive, and etcd accepts transactions nested 4,998 deep.
     /// Untouched stack pages cost no memory.

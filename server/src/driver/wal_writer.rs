@@ -40,7 +40,7 @@ pub(crate) struct WalWriter<D: SharedDisk> {
 impl<D: SharedDisk> Worker for WalWriter<D> {
     type Item = Work;
 
-    const PRIORITY: ThreadPriority = ThreadPriority::First;
+    const PRIORITY: ThreadPriority = ThreadPriority::Critical;
 
     fn work(&mut self, batch: &mut Vec<Work>) {
         if let Err(error) = self.process_batch(batch) {

@@ -68,7 +68,7 @@ impl Handshakes {
     /// Starts the handshake thread, which exits when the last handle is dropped.
     pub fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
         let (sender, pending) = mpsc::channel(QUEUE_MAX);
-        Runtime::new()?.start("tls", ThreadPriority::Usual, move || run(pending, threads))?;
+        Runtime::new()?.start("tls", ThreadPriority::Normal, move || run(pending, threads))?;
         Ok(Self(sender))
     }
 

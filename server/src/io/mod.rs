@@ -110,7 +110,7 @@ impl IoThread {
         let (connections, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (closing, closing_receiver) = watch::channel(false);
         let live = Arc::new(AtomicUsize::new(0));
-        let thread = Runtime::new()?.start(&format!("io-{number}"), ThreadPriority::Usual, {
+        let thread = Runtime::new()?.start(&format!("io-{number}"), ThreadPriority::Normal, {
             let live = Arc::clone(&live);
             move || run(parts, accepted, live, closing_receiver)
         })?;

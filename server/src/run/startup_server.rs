@@ -65,7 +65,7 @@ impl StartupServer {
         }
         let (closing, closed) = watch::channel(false);
         let (vitals, limit) = (Arc::clone(vitals), limit.clone());
-        let thread = Runtime::new()?.start("reception", ThreadPriority::Usual, move || async move {
+        let thread = Runtime::new()?.start("reception", ThreadPriority::Normal, move || async move {
             let mut acceptors = JoinSet::new();
             for (socket, tls) in sockets {
                 match Listener::adopt(Bound::Tcp(socket)) {

@@ -58,7 +58,7 @@ impl Watchdog {
         let thread = std::thread::Builder::new().name("watchdog".to_owned());
         thread.spawn(move || {
             // Use the highest priority, because the watchdog must be able to report CPU starvation.
-            ThreadPriority::First.set_for_current_thread();
+            ThreadPriority::Critical.set_for_current_thread();
             while let Some(vitals) = watched.upgrade() {
                 watchdog.vitals = vitals;
                 watchdog.check(stopwatch(), SystemTime::now());

@@ -1,0 +1,211 @@
+//! Safe wrappers for system calls and for mimalloc's C API. No other module contains `unsafe` code.
+//!
+//! A call belongs here only if neither the standard library nor rustix offers it.
+
+use std::ffi::{c_char, c_int, c_long, c_void};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd as _, IntoRawFd as _};
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::Duration;
+
+use memmap2::{Mmap, UncheckedAdvice};
+// Links mimalloc, whose C functions are declared below.
+use mimalloc as _;
+use rustix::process::{Resource, getrlimit};
+
+/// Maps `file` read-only. Only `disk::mappings` may call this, because it keeps the file from being
+/// truncated.
+pub(crate) fn map(file: &File) -> io::Result<Mmap> {
+    // SAFETY: A mapping is sound as long as the file is not truncated and the bytes that are read
+    // do not change. The caller's claim keeps this process from truncating a replaced file, and the
+    // file locks keep other processes away. Checkpoints and backups are immutable. WAL segments are
+    // append-only, and their readers look only at the part that is written.
+    unsafe { Mmap::map(file) }
+}
+
+/// Hints that the kernel can drop the resident pages of `map`.
+pub(crate) fn release_pages(map: &Mmap) {
+    // SAFETY: The map is shared and its file does not change, so a released page is faulted in
+    // again with the same bytes.
+    let _ = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
+}
+
+/// Takes an exclusive open file description (OFD) lock without blocking. OFD locks are independent
+/// of `flock`.
+#[cfg(target_os = "linux")]
+pub(crate) fn lock_description(file: &File) -> io::Result<()> {
+    // SAFETY: `flock` contains only integers, so all zeros is a valid value.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    lock.l_type = libc::F_WRLCK as libc::c_short;
+    lock.l_whence = libc::SEEK_SET as libc::c_short;
+    // SAFETY: The descriptor is open, and the call only reads `lock`.
+    check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) }.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn lock_description(file: &File) -> io::Result<()> {
+    file.try_lock().map_err(io::Error::from)
+}
+
+/// Takes and releases a write lease on `file`. The kernel grants one only if no process has another
+/// descriptor or mapping of the file.
+#[cfg(target_os = "linux")]
+pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
+    /// The libc crate lacks this constant on most targets. It is the same on all supported ones.
+    const F_SETSIG: c_int = 10;
+    let set = |command: c_int, value: c_int| {
+        // SAFETY: The descriptor is open, and these commands take only integers.
+        check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }.into())
+    };
+    // Opening the file during the lease signals this process. SIGURG is ignored by default.
+    set(F_SETSIG, libc::SIGURG)?;
+    set(libc::F_SETLEASE, libc::F_WRLCK)?;
+    set(libc::F_SETLEASE, libc::F_UNLCK)
+}
+
+/// Requests a scheduler time slice for the calling thread. Kernels before 6.12 ignore the request.
+#[cfg(target_os = "linux")]
+pub(crate) fn set_time_slice(slice: Duration) -> io::Result<()> {
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: 0,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: rustix::process::getpriority_process(None)?,
+        sched_priority: 0,
+        sched_runtime: slice.as_nanos() as u64,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: The kernel reads `attributes.size` bytes and does not keep the pointer.
+    check(unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) })
+}
+
+fn check(result: c_long) -> io::Result<()> {
+    match result {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// The socket to which the `SIGBUS` handler reports. It is never closed.
+static BUS_ERROR_SOCKET: AtomicI32 = AtomicI32::new(-1);
+
+/// How long the `SIGBUS` handler waits for the report to be logged. Logging can block, because the
+/// faulting thread may hold a lock that it needs.
+const BUS_ERROR_TIMEOUT_MS: c_int = 5000;
+
+/// Installs a `SIGBUS` handler that writes the faulting address to `socket`, in native byte order.
+/// The signal kills the process once the other end is closed, or after a timeout.
+pub(crate) fn report_bus_errors_to(socket: UnixStream) {
+    BUS_ERROR_SOCKET.store(socket.into_raw_fd(), Ordering::Release);
+    let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
+    // SAFETY: All zeros is a valid `sigaction`, with an empty mask. The handler has the signature
+    // that `SA_SIGINFO` requires.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        action.sa_sigaction = handler as usize;
+        action.sa_flags = libc::SA_SIGINFO;
+        libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut());
+    }
+}
+
+/// Async-signal-safe: it neither allocates nor locks, and calls only `write`, `poll`, `signal` and
+/// `raise`.
+extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
+    let mut socket = libc::pollfd {
+        fd: BUS_ERROR_SOCKET.load(Ordering::Acquire),
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    // SAFETY: The kernel passes a valid `siginfo_t`, and sets `si_addr` for `BUS_ADRERR`. The other
+    // pointers refer to local variables of the given sizes.
+    unsafe {
+        if (*info).si_code == libc::BUS_ADRERR {
+            let address = (*info).si_addr().addr().to_ne_bytes();
+            libc::write(socket.fd, address.as_ptr().cast(), address.len());
+            libc::poll(&raw mut socket, 1, BUS_ERROR_TIMEOUT_MS);
+        }
+        // The signal is delivered again when this handler returns.
+        libc::signal(signal, libc::SIG_DFL);
+        libc::raise(signal);
+    }
+}
+
+unsafe extern "C" {
+    /// Releases the calling thread's free pages. Does nothing if mimalloc is not the global
+    /// allocator.
+    pub(crate) safe fn mi_collect(force: bool);
+    fn mi_option_set_default(option: c_int, value: c_long);
+    fn mi_register_error(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void);
+    fn mi_stats_get_json(size: usize, buffer: *mut c_char) -> *mut c_char;
+}
+
+/// Makes mimalloc call `handler` with an error number when an operation fails.
+pub(crate) fn on_allocator_error(handler: extern "C" fn(c_int, *mut c_void)) {
+    // SAFETY: The handler has the expected signature, and is safe to call with a null argument.
+    unsafe { mi_register_error(handler, std::ptr::null_mut()) };
+}
+
+/// Writes mimalloc's statistics to `buffer`, as NUL-terminated JSON.
+pub(crate) fn allocator_statistics(buffer: &mut [u8]) {
+    assert!(!buffer.is_empty(), "mimalloc would allocate a buffer");
+    // SAFETY: mimalloc writes at most `buffer.len()` bytes and does not keep the pointer.
+    unsafe { mi_stats_get_json(buffer.len(), buffer.as_mut_ptr().cast()) };
+}
+
+/// Runs before `main`, because the Rust runtime's first allocation reserves the first arena.
+#[used]
+#[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
+static BEFORE_MAIN: extern "C" fn() = adapt_allocators_to_rlimits;
+
+/// Rlimits count reserved address space, so allocators must reserve it sparingly.
+extern "C" fn adapt_allocators_to_rlimits() {
+    /// `mi_option_arena_reserve`: the KiB of address space that are reserved at a time.
+    const OPTION_ARENA_RESERVE: c_int = 23;
+    /// The default of 1 GiB can leave nothing for stacks and mapped files.
+    const LIMITED_ARENA_KIB: c_long = 32 << 10;
+    let is_limited = |resource| getrlimit(resource).current.is_some();
+    if is_limited(Resource::Data) || is_limited(Resource::As) {
+        // SAFETY: The call takes only numbers, and no other thread exists yet.
+        unsafe { mi_option_set_default(OPTION_ARENA_RESERVE, LIMITED_ARENA_KIB) };
+    }
+    // glibc reserves 64 MiB for each thread that calls its `malloc`.
+    #[cfg(target_env = "gnu")]
+    if is_limited(Resource::As) {
+        // SAFETY: The call takes only numbers.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
+}
+
+/// Calls that only tests need.
+#[cfg(test)]
+pub(crate) mod testing {
+    use super::*;
+
+    unsafe extern "C" {
+        pub(crate) safe fn mi_malloc(size: usize) -> *mut c_void;
+    }
+
+    /// Returns how many pages of `map` are in the page cache.
+    pub(crate) fn cached_pages(map: &[u8]) -> usize {
+        let mut pages = vec![0_u8; map.len().div_ceil(4096)];
+        let start = map.as_ptr().cast_mut().cast();
+        // SAFETY: The call writes one byte per page of the map, and pages are at least 4096 bytes.
+        let result = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
+        check(result.into()).unwrap();
+        pages.iter().filter(|page| *page & 1 == 1).count()
+    }
+
+    /// Returns the calling thread's time slice, or zero if the kernel has no configurable slices.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn time_slice() -> Duration {
+        // SAFETY: `sched_attr` contains only integers, so all zeros is a valid value.
+        let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
+        let (into, size) = (&raw mut attributes, size_of::<libc::sched_attr>());
+        // SAFETY: The kernel writes at most `size` bytes to `into`.
+        check(unsafe { libc::syscall(libc::SYS_sched_getattr, 0, into, size, 0) }).unwrap();
+        Duration::from_nanos(attributes.sched_runtime)
+    }
+}
