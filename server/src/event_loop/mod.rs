@@ -11,7 +11,6 @@
 //! [`EventLoop`] is a handle that connections and services hold, and it works only on the event
 //! loop's own thread.
 
-mod classifier;
 mod requests;
 pub(crate) mod scheduler;
 mod session;

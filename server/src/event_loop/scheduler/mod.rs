@@ -1,7 +1,7 @@
 //! Cooperative fair scheduling of the connections on one event loop.
 //!
-//! A connection runs for at most one quantum at a time. Its class (see `classifier`) determines how
-//! it gets the next one:
+//! A connection runs for at most one quantum at a time. Its class (see `policy`) determines how it
+//! gets the next one:
 //!
 //! ```text
 //! bulk, while interactive ones are active ─► bulk queue ─► quantum split into time slices
@@ -17,6 +17,8 @@
 //! Other tasks run between time slices. The requests and writes of a time-sliced quantum are still
 //! sent as one batch, when the quantum ends. The scheduler never rejects a request.
 
+mod policy;
+
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::ops::ControlFlow;
@@ -29,12 +31,9 @@ use quorate_net::rt::JoinSet;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+pub(crate) use self::policy::QUANTUM;
+use self::policy::{Activity, Plan, Policy, Usage};
 use super::EventLoop;
-use super::classifier::{Classifier, ConnectionClass};
-
-/// How long a connection may run before it must yield. A shorter quantum lowers throughput, because
-/// batches get smaller.
-pub(crate) const QUANTUM: Duration = Duration::from_micros(250);
 
 /// How long a bulk connection may delay an interactive one, in addition to finishing its current
 /// RPC.
@@ -43,9 +42,6 @@ const TIME_SLICE: Duration = Duration::from_micros(20);
 /// The number of deadline checks that always pass in a time slice, so that it makes progress even
 /// on a slow machine.
 const MIN_CHECKS_PER_SLICE: u32 = 3;
-
-/// How long bulk connections stay time-sliced after an interactive connection makes an RPC.
-const INTERACTIVE_WINDOW: Duration = Duration::from_millis(100);
 
 /// How many extra times a connection yields for a pending tick. One RPC needs two ticks, and
 /// without a bound other connections could keep the tick busy forever.
@@ -61,8 +57,7 @@ pub(super) struct Scheduler {
     free_checks: Cell<u32>,
     /// The number of RPCs that the running connection has started in this poll.
     calls: Cell<u32>,
-    /// The time until which an interactive connection is considered active.
-    interactive_until: Cell<Instant>,
+    policy: RefCell<Policy>,
     /// Admits one new connection at a time.
     new_queue: Arc<Semaphore>,
     /// Admits one bulk connection at a time.
@@ -84,7 +79,7 @@ impl Default for Scheduler {
             is_slice: Cell::new(false),
             free_checks: Cell::new(0),
             calls: Cell::new(0),
-            interactive_until: Cell::new(Instant::now()),
+            policy: RefCell::default(),
             new_queue: queue(),
             bulk_queue: queue(),
             http_queue: queue(),
@@ -101,8 +96,31 @@ impl Scheduler {
         self.is_slice.get()
     }
 
-    fn has_interactive(&self, now: Instant) -> bool {
-        now < self.interactive_until.get()
+    /// Polls a connection once, and adds to its `usage`. Returns `Continue` if it used up a time
+    /// slice and its quantum has time left.
+    fn run<T>(
+        &self,
+        is_slice: bool,
+        usage: &mut Usage,
+        poll: impl FnOnce() -> Poll<T>,
+    ) -> ControlFlow<Poll<T>> {
+        let (length, free_checks) = match is_slice {
+            true => (TIME_SLICE, MIN_CHECKS_PER_SLICE),
+            false => (QUANTUM, 0),
+        };
+        let started = Instant::now();
+        self.deadline.set(started + length);
+        self.free_checks.set(free_checks);
+        self.is_slice.set(is_slice);
+        let polled = poll();
+        self.is_slice.set(false);
+        let took = started.elapsed();
+        usage.time += took;
+        usage.calls += self.calls.take();
+        if polled.is_pending() && took >= length && !usage.is_full() {
+            return ControlFlow::Continue(());
+        }
+        ControlFlow::Break(polled)
     }
 
     /// Returns whether the running connection has used up its quantum or time slice.
@@ -120,20 +138,15 @@ impl Scheduler {
         &self,
         queue: &Arc<Semaphore>,
     ) -> impl Future<Output = QueuePermit> + Send + 'static {
-        let (connection_queue, queue) = (self.connection_queue.borrow().clone(), Arc::clone(queue));
-        async move {
-            [
-                acquire_permit(connection_queue).await,
-                acquire_permit(queue).await,
-            ]
-        }
+        let (own, queue) = (self.connection_queue.borrow().clone(), Arc::clone(queue));
+        async move { [enter(own).await, enter(queue).await] }
     }
 }
 
 /// The permits for a connection's own queue and for one of the event loop's shared queues.
 pub(crate) type QueuePermit = [OwnedSemaphorePermit; 2];
 
-async fn acquire_permit(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
+async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
     let permit = queue.acquire_owned().await;
     permit.expect("the semaphore is never closed")
 }
@@ -166,37 +179,56 @@ pub(crate) fn acquire_encoding_permit(
 /// Runs `connection` under the event loop's scheduler, one quantum at a time.
 pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: F) -> F::Output {
     let mut connection = pin!(connection);
-    let mut scheduled = ScheduledConnection {
-        event_loop,
-        connection_queue: Arc::new(Semaphore::new(1)),
-        classifier: Classifier::default(),
-        usage: QuantumUsage::default(),
-    };
+    let (own_queue, mut activity) = (Arc::new(Semaphore::new(1)), Activity::default());
+    let scheduler = || &event_loop.local().scheduler;
     loop {
-        let (permit, is_sliced) = scheduled.wait_for_quantum().await;
+        let plan = scheduler().policy.borrow().plan(&activity, Instant::now());
+        let permit = wait_for_quantum(&event_loop, plan).await;
+        let (is_sliced, mut usage) = (plan == Plan::Sliced, Usage::default());
         let outcome = loop {
-            let run =
-                |context: &mut Context<'_>| scheduled.run(connection.as_mut(), context, is_sliced);
-            match with_context(run).await {
-                ControlFlow::Break(outcome) => break outcome,
-                ControlFlow::Continue(()) => {
-                    yield_to_ready().await;
-                    yield_to_interactive(&scheduled.event_loop).await;
-                }
+            let run = |context: &mut Context<'_>| {
+                scheduler().connection_queue.replace(Arc::clone(&own_queue));
+                scheduler().run(is_sliced, &mut usage, || connection.as_mut().poll(context))
+            };
+            if let ControlFlow::Break(outcome) = with_context(run).await {
+                break outcome;
             }
+            yield_to_ready().await;
+            yield_to_interactive(&event_loop).await;
         };
         if is_sliced {
-            scheduled.event_loop.local().release_deferred();
+            event_loop.local().release_deferred();
         }
         drop(permit);
-        match outcome {
-            Poll::Ready(output) => return output,
-            // A task that is woken while it runs is polled again. Absorb that poll, so that it does
-            // not start the next quantum.
-            Poll::Pending if scheduled.end_quantum() => yield_to_ready().await,
-            Poll::Pending => suspend_once(|_| ()).await,
+        if let Poll::Ready(output) = outcome {
+            return output;
+        }
+        // The policy's intervals are at least 100 ms, so the deadline can serve as the current
+        // time. That saves reading the clock.
+        let now = scheduler().deadline.get();
+        scheduler()
+            .policy
+            .borrow_mut()
+            .on_quantum_end(&mut activity, usage, now);
+        // A task that is woken while it runs is polled again. Absorb that poll, so that it does not
+        // start the next quantum.
+        match usage.is_full() {
+            true => yield_to_ready().await,
+            false => suspend_once(|_| ()).await,
         }
     }
+}
+
+/// Waits until a connection may run. Returns its permit if it had to queue.
+async fn wait_for_quantum(event_loop: &EventLoop, plan: Plan) -> Option<OwnedSemaphorePermit> {
+    let queue = Arc::clone(match plan {
+        Plan::Immediate => return None,
+        Plan::NewQueue => &event_loop.local().scheduler.new_queue,
+        Plan::BulkQueue | Plan::Sliced => &event_loop.local().scheduler.bulk_queue,
+    });
+    let permit = enter(queue).await;
+    yield_to_interactive(event_loop).await;
+    Some(permit)
 }
 
 /// Records that the running connection has started an RPC.
@@ -205,100 +237,17 @@ pub(crate) fn count_call(event_loop: &EventLoop) {
     calls.set(calls.get().saturating_add(1));
 }
 
-/// The scheduling state of one connection.
-struct ScheduledConnection {
-    event_loop: EventLoop,
-    connection_queue: Arc<Semaphore>,
-    classifier: Classifier,
-    /// The usage of the current quantum or, between quanta, of the previous one.
-    usage: QuantumUsage,
-}
-
-/// The time that a connection used, and the number of RPCs that it started, in one quantum.
-#[derive(Default)]
-struct QuantumUsage {
-    time: Duration,
-    calls: u32,
-}
-
-impl ScheduledConnection {
-    /// Waits until the connection may run. Returns its permit if it had to queue, and whether the
-    /// quantum is time-sliced.
-    async fn wait_for_quantum(&mut self) -> (Option<OwnedSemaphorePermit>, bool) {
-        let (queue, is_sliced) = self.plan_quantum();
-        let Some(queue) = queue else {
-            return (None, is_sliced);
-        };
-        let permit = acquire_permit(queue).await;
-        yield_to_interactive(&self.event_loop).await;
-        (Some(permit), is_sliced)
-    }
-
-    fn plan_quantum(&mut self) -> (Option<Arc<Semaphore>>, bool) {
-        let (scheduler, now) = (&self.event_loop.local().scheduler, Instant::now());
-        let was_full = std::mem::take(&mut self.usage).time >= QUANTUM;
-        let class = self.classifier.class(now);
-        let is_sliced = class == ConnectionClass::Bulk && scheduler.has_interactive(now);
-        let queue = match class {
-            _ if is_sliced || was_full => Some(&scheduler.bulk_queue),
-            ConnectionClass::New => Some(&scheduler.new_queue),
-            ConnectionClass::Interactive | ConnectionClass::Bulk => None,
-        };
-        (queue.cloned(), is_sliced)
-    }
-
-    /// Polls the connection once. Returns `Continue` if it used up a time slice and its quantum has
-    /// time left.
-    fn run<F: Future>(
-        &mut self,
-        connection: Pin<&mut F>,
-        context: &mut Context<'_>,
-        is_slice: bool,
-    ) -> ControlFlow<Poll<F::Output>> {
-        let (scheduler, started) = (&self.event_loop.local().scheduler, Instant::now());
-        let (length, free_checks) = match is_slice {
-            true => (TIME_SLICE, MIN_CHECKS_PER_SLICE),
-            false => (QUANTUM, 0),
-        };
-        scheduler.deadline.set(started + length);
-        scheduler.free_checks.set(free_checks);
-        scheduler
-            .connection_queue
-            .replace(Arc::clone(&self.connection_queue));
-        scheduler.is_slice.set(is_slice);
-        let polled = connection.poll(context);
-        scheduler.is_slice.set(false);
-        let took = started.elapsed();
-        self.usage.time += took;
-        self.usage.calls += scheduler.calls.take();
-        if polled.is_pending() && took >= length && self.usage.time < QUANTUM {
-            return ControlFlow::Continue(());
-        }
-        ControlFlow::Break(polled)
-    }
-
-    /// Updates the connection's class after a quantum. Returns whether the quantum was fully used.
-    fn end_quantum(&mut self) -> bool {
-        let scheduler = &self.event_loop.local().scheduler;
-        // Use the deadline as the current time to avoid reading the clock. The intervals below are
-        // at least 100 ms, so the error is negligible.
-        let now = scheduler.deadline.get();
-        let was_full = self.usage.time >= QUANTUM;
-        self.classifier
-            .on_quantum_end(now, self.usage.calls, was_full);
-        if self.usage.calls > 0 && self.classifier.class(now) == ConnectionClass::Interactive {
-            scheduler.interactive_until.set(now + INTERACTIVE_WINDOW);
-        }
-        was_full
-    }
-}
-
 /// Yields to all other tasks. While an interactive connection is active, also waits for pending
 /// ticks, so that its responses are sent first.
 async fn yield_to_interactive(event_loop: &EventLoop) {
     let must_wait = || {
         let local = event_loop.local();
-        local.scheduler.has_interactive(Instant::now()) && local.is_tick_due()
+        local
+            .scheduler
+            .policy
+            .borrow()
+            .has_interactive(Instant::now())
+            && local.is_tick_due()
     };
     for _ in 0..=TICK_WAITS_MAX {
         yield_to_io().await;

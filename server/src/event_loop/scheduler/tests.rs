@@ -9,6 +9,7 @@ use quorate_core::boundary::Request;
 
 use super::super::CoalescingStream;
 use super::super::tests::event_loop;
+use super::policy::INTERACTIVE_WINDOW;
 use super::*;
 
 #[derive(Clone, Default)]

@@ -1,0 +1,152 @@
+//! The fair scheduling policy: classifies connections by their recent activity, and plans the next
+//! quantum of each. It reads no clock and runs nothing.
+//!
+//! - A *new* connection has not made an RPC yet, and may never make one.
+//! - An *interactive* connection makes a few short RPCs at a time.
+//! - A *bulk* connection has recently made many RPCs at once, or expensive ones.
+//!
+//! The class never depends on a client's name or address, and a bulk connection becomes interactive
+//! again after one second of light use.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long a connection may run before it must yield. A shorter quantum lowers throughput, because
+/// batches get smaller.
+pub(crate) const QUANTUM: Duration = Duration::from_micros(250);
+
+/// A connection that starts this many RPCs in one quantum becomes bulk.
+const BURST_CALLS: u32 = 8;
+
+/// How long a connection stays bulk after a burst of RPCs or a fully used quantum.
+const BULK_DURATION: Duration = Duration::from_secs(1);
+
+/// How long bulk connections stay time-sliced after an interactive connection makes an RPC.
+pub(super) const INTERACTIVE_WINDOW: Duration = Duration::from_millis(100);
+
+/// How a connection gets its next quantum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    Immediate,
+    /// It waits in the queue of new connections.
+    NewQueue,
+    /// It waits in the queue of bulk connections.
+    BulkQueue,
+    /// It waits in the queue of bulk connections, and its quantum is split into time slices.
+    Sliced,
+}
+
+/// The time that a connection used, and the number of RPCs that it started, in one quantum.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) time: Duration,
+    pub(super) calls: u32,
+}
+
+impl Usage {
+    pub(super) fn is_full(self) -> bool {
+        self.time >= QUANTUM
+    }
+}
+
+/// The recent activity of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    has_called: bool,
+    used_last_quantum: bool,
+    bulk_until: Option<Instant>,
+}
+
+impl Activity {
+    fn is_bulk(&self, now: Instant) -> bool {
+        self.bulk_until.is_some_and(|until| now < until)
+    }
+}
+
+/// The policy's state for one event loop.
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    interactive_until: Option<Instant>,
+}
+
+impl Policy {
+    /// Returns whether an interactive connection has made an RPC recently.
+    pub(super) fn has_interactive(&self, now: Instant) -> bool {
+        self.interactive_until.is_some_and(|until| now < until)
+    }
+
+    pub(super) fn plan(&self, connection: &Activity, now: Instant) -> Plan {
+        if connection.is_bulk(now) && self.has_interactive(now) {
+            Plan::Sliced
+        } else if connection.used_last_quantum {
+            Plan::BulkQueue
+        } else if connection.has_called || connection.is_bulk(now) {
+            Plan::Immediate
+        } else {
+            Plan::NewQueue
+        }
+    }
+
+    pub(super) fn on_quantum_end(&mut self, connection: &mut Activity, usage: Usage, now: Instant) {
+        connection.has_called |= usage.calls > 0;
+        connection.used_last_quantum = usage.is_full();
+        if usage.is_full() || usage.calls >= BURST_CALLS {
+            connection.bulk_until = Some(now + BULK_DURATION);
+        }
+        if usage.calls > 0 && !connection.is_bulk(now) {
+            self.interactive_until = Some(now + INTERACTIVE_WINDOW);
+        }
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    /// Returns the activity of a connection after quanta with these times and numbers of RPCs.
+    fn after(policy: &mut Policy, quanta: &[(Duration, u32)], now: Instant) -> Activity {
+        let mut connection = Activity::default();
+        for &(time, calls) in quanta {
+            policy.on_quantum_end(&mut connection, Usage { time, calls }, now);
+        }
+        connection
+    }
+
+    const SHORT: Duration = Duration::ZERO;
+
+    #[test]
+    fn connection_without_competition_is_never_sliced() {
+        for (quanta, plan) in [
+            (&[(SHORT, 0)][..], Plan::NewQueue),
+            (&[(SHORT, BURST_CALLS - 1), (SHORT, 0)], Plan::Immediate),
+            (&[(SHORT, BURST_CALLS)], Plan::Immediate),
+            (&[(QUANTUM, 1)], Plan::BulkQueue),
+            (&[(QUANTUM, 1), (SHORT, 1)], Plan::Immediate),
+        ] {
+            let (mut policy, now) = (Policy::default(), Instant::now());
+            let connection = after(&mut policy, quanta, now);
+            assert_eq!(policy.plan(&connection, now), plan, "{quanta:?}");
+        }
+    }
+
+    #[test]
+    fn bulk_connection_is_sliced_while_it_is_bulk_and_an_interactive_one_is_active() {
+        for heavy in [(SHORT, BURST_CALLS), (QUANTUM, 1)] {
+            let (mut policy, start) = (Policy::default(), Instant::now());
+            let bulk = after(&mut policy, &[heavy, (SHORT, 1)], start);
+            for (now, plan) in [
+                (start + BULK_DURATION / 2, Plan::Sliced),
+                (start + BULK_DURATION, Plan::Immediate),
+            ] {
+                let interactive = after(&mut policy, &[(SHORT, 1)], now);
+                assert_eq!(policy.plan(&interactive, now), Plan::Immediate);
+                assert_eq!(policy.plan(&bulk, now), plan);
+                assert_eq!(
+                    policy.plan(&bulk, now + INTERACTIVE_WINDOW),
+                    Plan::Immediate
+                );
+            }
+        }
+    }
+}
