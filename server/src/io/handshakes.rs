@@ -38,7 +38,7 @@ const HANDSHAKES_MAX: usize = 1024;
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The first byte of a TLS handshake record. No HTTP method starts with this byte.
-const HANDSHAKE_RECORD: u8 = 22;
+pub(crate) const HANDSHAKE_RECORD: u8 = 22;
 
 /// The TLS settings of one client listener.
 #[derive(Clone, Debug)]

@@ -13,7 +13,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::rt::{Bound, ConnectionLimit, JoinSet, Listener, Remote, Stream};
-use quorate_net::tls::ServerTls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tracing::debug;
@@ -23,14 +22,12 @@ use crate::client_security::ClientTls;
 use crate::host::{Runtime, Thread};
 use crate::http::starting;
 use crate::io::Traffic;
+use crate::io::handshakes::{HANDSHAKE_RECORD, ListenerTls};
 use crate::priority::ThreadPriority;
 use crate::vitals::Vitals;
 
 /// The time limit for one probe connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The first byte of a TLS handshake.
-const HANDSHAKE_RECORD: u8 = 22;
 
 /// The handle of the startup server's thread.
 pub(super) struct StartupServer {
@@ -52,11 +49,7 @@ impl StartupServer {
             // socket file.
             if let (Traffic::Metrics, Bound::Tcp(socket)) = (listener.traffic, &listener.bound) {
                 let tls = security.filter(|_| listener.is_secure);
-                let tls = tls.map(|client_tls| {
-                    client_tls
-                        .listener_tls(listener.traffic, listener.is_plain)
-                        .tls
-                });
+                let tls = tls.map(|tls| tls.listener_tls(listener.traffic, listener.is_plain));
                 sockets.push((socket.try_clone()?, tls));
             }
         }
@@ -99,7 +92,7 @@ impl StartupServer {
 async fn accept_probes(
     socket: Listener,
     limit: ConnectionLimit,
-    tls: Option<ServerTls>,
+    tls: Option<ListenerTls>,
     vitals: Arc<Vitals>,
     mut closing: watch::Receiver<bool>,
 ) {
@@ -128,7 +121,7 @@ async fn accept_probes(
 async fn serve_connection(
     stream: Stream,
     remote: Remote,
-    tls: Option<ServerTls>,
+    tls: Option<ListenerTls>,
     vitals: &Vitals,
 ) -> io::Result<()> {
     let Stream::Tcp(stream) = stream else {
@@ -137,11 +130,9 @@ async fn serve_connection(
     let mut first = [0];
     stream.peek(&mut first).await?;
     match tls {
-        Some(tls) if first[0] == HANDSHAKE_RECORD => {
-            let accepted = tls
-                .accept(stream, remote.address().map(|address| address.ip()))
-                .await?;
-            serve_http(accepted.stream, vitals).await;
+        Some(ListenerTls { tls, is_mixed, .. }) if !is_mixed || first[0] == HANDSHAKE_RECORD => {
+            let address = remote.address().map(|address| address.ip());
+            serve_http(tls.accept(stream, address).await?.stream, vitals).await;
         }
         _ => serve_http(stream, vitals).await,
     }
@@ -172,21 +163,22 @@ mod tests {
     use std::net::{Shutdown, SocketAddr, TcpStream as Client};
 
     use super::*;
-    use crate::config::Url;
+    use crate::config::{Outcome, Url};
     use crate::vitals::Phase;
 
     fn get(address: SocketAddr, path: &str) -> String {
         let mut stream = Client::connect(address).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
         // Half-close the connection, as `nc -N` does.
-        stream.shutdown(Shutdown::Write).unwrap();
-        let mut serve_http = String::new();
-        stream.read_to_string(&mut serve_http).unwrap();
-        serve_http
+        let _ = stream.shutdown(Shutdown::Write);
+        let mut response = Vec::new();
+        // The server resets a connection that it rejects.
+        let _ = stream.read_to_end(&mut response);
+        String::from_utf8_lossy(&response).into_owned()
     }
 
-    #[tokio::test]
-    async fn probes_are_served_while_the_main_thread_is_blocked() {
+    fn listen(is_plain: bool, is_secure: bool) -> (SocketAddr, ClientListener) {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
         let address = socket.local_addr().unwrap();
@@ -194,9 +186,35 @@ mod tests {
             bound: Bound::Tcp(socket),
             traffic: Traffic::Metrics,
             url: Url::parse(&format!("http://{address}")).unwrap(),
-            is_plain: true,
-            is_secure: false,
+            is_plain,
+            is_secure,
         };
+        (address, listener)
+    }
+
+    #[tokio::test]
+    async fn tls_only_listener_serves_no_plaintext_probe() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = format!("--data-dir={}", directory.path().display());
+        let client_urls = "--listen-client-urls=https://127.0.0.1:1";
+        let advertised = "--advertise-client-urls=https://127.0.0.1:1";
+        let arguments = ["--auto-tls", &data_dir, client_urls, advertised].map(str::to_owned);
+        let Outcome::Run(config) = crate::config::parse(&arguments, &[]) else {
+            panic!("the flags are valid");
+        };
+        let tls = crate::client_security::open(&config).unwrap();
+        for is_plain in [true, false] {
+            let (address, listener) = listen(is_plain, true);
+            let (limit, vitals) = (ConnectionLimit::new("metrics", 8), Arc::default());
+            let server = StartupServer::open(&[listener], &limit, tls.as_ref(), &vitals).unwrap();
+            assert_eq!(get(address, "/livez").starts_with("HTTP/1.1 "), is_plain);
+            server.unwrap().close().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn probes_are_served_while_the_main_thread_is_blocked() {
+        let (address, listener) = listen(true, false);
         let vitals = Arc::new(Vitals::default());
         vitals.start.enter(Phase::Log);
         let listeners = [listener];
