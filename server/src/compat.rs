@@ -16,6 +16,11 @@ pub(crate) mod config {
 }
 
 #[rustfmt::skip]
+pub(crate) mod driver {
+    #[doc(hidden)] pub use crate::{clock, queue};
+}
+
+#[rustfmt::skip]
 pub(crate) mod http {
     #[doc(hidden)] pub use crate::http::ListenerKind as Surface;
     #[doc(hidden)] pub use crate::http::HttpEndpoints as Pages;
@@ -24,6 +29,9 @@ pub(crate) mod http {
 #[rustfmt::skip]
 pub(crate) mod io {
     #[doc(hidden)] pub use crate::io::IoThreadSender as Entry;
+    #[doc(hidden)] pub use crate::io::IoThread as IoCore;
+    #[doc(hidden)] pub use crate::io::LoopParts as CoreParts;
+    #[doc(hidden)] pub use crate::mailbox;
 }
 
 #[cfg(not(madsim))]

@@ -7,6 +7,22 @@
 //!
 //! The core makes all decisions about the store, the Raft log and the cluster. This crate provides
 //! it with threads, sockets, files and a clock.
+//!
+//! [`program::main`] is the `quorate` binary. It parses etcd's flags with [`config::parse`] and
+//! passes the result to [`run::run`], which serves until the process is told to stop. [`disk`] is
+//! the core's disk interface on real files.
+//!
+//! ```
+//! use quorate_server::config::{Outcome, parse};
+//!
+//! let flags = ["--election-timeout=2500".to_owned()];
+//! let environment = [("ETCD_DATA_DIR".to_owned(), "/var/lib/quorate".to_owned())];
+//! let Outcome::Run(config) = parse(&flags, &environment) else {
+//!     panic!("the settings are valid");
+//! };
+//! assert_eq!(config.election_timeout().as_millis(), 2500);
+//! assert!(config.wal_dir().ends_with("quorate/member/wal"));
+//! ```
 #![deny(unsafe_code)]
 #![cfg_attr(
     madsim,
@@ -16,6 +32,7 @@
 mod accounting;
 #[cfg(not(madsim))]
 mod allocator;
+#[doc(hidden)]
 pub mod auth;
 #[cfg(not(madsim))]
 mod backup;
@@ -24,7 +41,9 @@ mod bootstrap;
 mod certificates;
 #[cfg(not(madsim))]
 mod client_security;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod compactor;
 mod compat;
 pub mod config;
@@ -33,17 +52,24 @@ mod corruption_check;
 mod director;
 #[cfg(not(madsim))]
 pub mod disk;
+#[doc(hidden)]
 pub mod driver;
 mod event_loop;
 mod gauges;
 mod host;
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
 pub mod io;
+#[doc(hidden)]
 pub mod log;
+#[doc(hidden)]
 pub mod mailbox;
 mod member;
 #[cfg(not(madsim))]
+#[doc(hidden)]
 pub mod memory;
+#[doc(hidden)]
 pub mod metrics;
 #[cfg(all(test, not(madsim)))]
 #[path = "../tests/members/name_server.rs"]
@@ -58,6 +84,7 @@ mod priority;
 mod process;
 #[cfg(not(madsim))]
 pub mod program;
+#[doc(hidden)]
 pub mod queue;
 mod retention;
 mod rpc;
@@ -66,12 +93,15 @@ mod services;
 mod shutdown;
 #[cfg(madsim)]
 pub mod simulated;
+#[doc(hidden)]
 pub mod spans;
 mod start_error;
+#[doc(hidden)]
 pub mod state;
 #[cfg(not(madsim))]
 #[expect(unsafe_code, reason = "wraps system calls and C functions")]
 mod sys;
+#[doc(hidden)]
 pub mod vitals;
 
 #[cfg(not(madsim))]

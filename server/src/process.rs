@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use rustix::process::{Resource, getrlimit};
+
 /// A sample of the process's resource usage. A field is `None` if the kernel does not report it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProcessStats {
@@ -26,13 +28,16 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 impl ProcessStats {
     pub(crate) fn read() -> Self {
-        let mut process = Self::default();
+        let limit = |resource| Some(getrlimit(resource).current.unwrap_or(u64::MAX) as f64);
+        let fds = fs::read_dir("/proc/self/fd").ok();
+        let mut process = Self {
+            open_fds: fds.map(|fds| fds.count() as f64),
+            fds_max: limit(Resource::Nofile),
+            virtual_bytes_max: limit(Resource::As),
+            ..Self::default()
+        };
         process.read_stat();
-        process.read_limits();
         process.read_network();
-        process.open_fds = fs::read_dir("/proc/self/fd")
-            .ok()
-            .map(|fds| fds.count() as f64);
         process
     }
 
@@ -59,26 +64,6 @@ impl ProcessStats {
             .zip(boot_unix_seconds())
             .map(|(ticks, boot)| boot + ticks / TICKS_PER_SECOND);
         self.resident_bytes = resident_bytes();
-    }
-
-    fn read_limits(&mut self) {
-        let Ok(limits) = fs::read_to_string("/proc/self/limits") else {
-            return;
-        };
-        let soft = |name: &str| {
-            let value = limits
-                .lines()
-                .find_map(|line| line.strip_prefix(name))?
-                .split_whitespace()
-                .next()?;
-            if value == "unlimited" {
-                Some(u64::MAX as f64)
-            } else {
-                value.parse().ok()
-            }
-        };
-        self.fds_max = soft("Max open files");
-        self.virtual_bytes_max = soft("Max address space");
     }
 
     fn read_network(&mut self) {

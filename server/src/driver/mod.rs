@@ -15,4 +15,4 @@ mod tests;
 pub mod tickets;
 pub(crate) mod wal_writer;
 
-pub use crate::{clock, queue};
+pub use crate::compat::driver::*;

@@ -9,7 +9,7 @@ use quorate_core::wal::{Purge, SegmentRequest};
 use tracing::warn;
 
 #[cfg(madsim)]
-pub(crate) use self::at_once::SegmentWorker;
+pub(crate) use self::simulated::SegmentWorker;
 #[cfg(not(madsim))]
 pub(crate) use self::threaded::SegmentWorker;
 use super::incremental_sync::{IncrementalSyncDisk, IncrementalSyncFile};
@@ -19,11 +19,11 @@ use crate::host::SharedDisk;
 /// Creates a zero-filled segment file, and logs a failure unless the work was canceled.
 fn prepare<D: SharedDisk>(
     disk: &mut IncrementalSyncDisk<D>,
-    order: &SegmentRequest,
+    request: &SegmentRequest,
 ) -> Result<D::File, DiskError> {
     // A failure is not fatal here. The WAL retries when it needs the segment, and that failure is
     // fatal.
-    let preallocated = order.make(disk).map(IncrementalSyncFile::into_inner);
+    let preallocated = request.make(disk).map(IncrementalSyncFile::into_inner);
     if let Some(error) = preallocated
         .as_ref()
         .err()
@@ -104,12 +104,12 @@ mod threaded {
 
         /// Purges old segments until a preallocation is requested, and returns that request.
         /// Returns `None` once the channel is closed and all purges are done.
-        pub(super) fn next_order(
+        pub(super) fn next_request(
             &mut self,
             mut remove: impl FnMut(&mut Purge<F>),
         ) -> Option<SegmentRequest> {
             loop {
-                let order = match self.purges.front_mut() {
+                let job = match self.purges.front_mut() {
                     None => self.receiver.recv().map_err(RecvTimeoutError::from),
                     Some(purge) if purge.remaining() == 0 => {
                         self.purges.pop_front();
@@ -122,8 +122,8 @@ mod threaded {
                         self.pause = started.elapsed();
                     }),
                 };
-                match order {
-                    Ok(SegmentJob::Preallocate(order)) => return Some(order),
+                match job {
+                    Ok(SegmentJob::Preallocate(request)) => return Some(request),
                     Ok(SegmentJob::Remove(purge)) => self.purges.push_back(purge),
                     Err(RecvTimeoutError::Disconnected) if self.purges.is_empty() => return None,
                     Err(_) => {}
@@ -142,9 +142,10 @@ mod threaded {
             let thread = std::thread::Builder::new().name("segments".to_owned());
             let thread = thread.spawn(move || {
                 let mut jobs = SegmentJobs::new(receiver);
-                while let Some(order) = jobs.next_order(|purge| remove_one(&mut purge_disk, purge))
+                while let Some(request) =
+                    jobs.next_request(|purge| remove_one(&mut purge_disk, purge))
                 {
-                    if results.send(prepare(&mut incremental, &order)).is_err() {
+                    if results.send(prepare(&mut incremental, &request)).is_err() {
                         return;
                     }
                 }
@@ -174,10 +175,10 @@ mod threaded {
         }
 
         /// Requests a preallocated segment.
-        pub(crate) fn preallocate(&mut self, order: SegmentRequest) {
-            self.spare = Some(order.path.clone());
+        pub(crate) fn preallocate(&mut self, request: SegmentRequest) {
+            self.spare = Some(request.path.clone());
             // If the thread is not running, the WAL creates the segment synchronously.
-            let _ = self.jobs.send(SegmentJob::Preallocate(order));
+            let _ = self.jobs.send(SegmentJob::Preallocate(request));
         }
 
         /// Queues old segments for deletion.
@@ -200,7 +201,7 @@ mod threaded {
 }
 
 #[cfg(madsim)]
-mod at_once {
+mod simulated {
     use quorate_core::disk::DiskError;
     use quorate_core::wal::{Purge, SegmentRequest};
 
@@ -232,9 +233,9 @@ mod at_once {
         }
 
         /// Preallocates a segment.
-        pub(crate) fn preallocate(&mut self, order: SegmentRequest) {
-            self.preallocated = Some(prepare(&mut self.disk, &order));
-            self.spare = Some(order.path);
+        pub(crate) fn preallocate(&mut self, request: SegmentRequest) {
+            self.preallocated = Some(prepare(&mut self.disk, &request));
+            self.spare = Some(request.path);
         }
 
         /// Deletes old segments.
@@ -308,22 +309,24 @@ mod tests {
         let left = purge.remaining();
         assert!(left > 5);
 
-        let order = SegmentRequest {
+        let request = SegmentRequest {
             path: "member/wal/0.tmp".to_owned(),
             length: 4096,
         };
         let (sender, receiver) = channel();
         let mut jobs = SegmentJobs::new(receiver);
         sender.send(SegmentJob::Remove(purge)).unwrap();
-        sender.send(SegmentJob::Preallocate(order.clone())).unwrap();
+        sender
+            .send(SegmentJob::Preallocate(request.clone()))
+            .unwrap();
         let mut own = disk.clone();
         assert_eq!(
-            jobs.next_order(|purge| remove_one(&mut own, purge)),
-            Some(order)
+            jobs.next_request(|purge| remove_one(&mut own, purge)),
+            Some(request)
         );
         assert_eq!(count(), all);
         drop(sender);
-        assert_eq!(jobs.next_order(|purge| remove_one(&mut own, purge)), None);
+        assert_eq!(jobs.next_request(|purge| remove_one(&mut own, purge)), None);
         assert_eq!(count(), all - left);
     }
 }

@@ -9,15 +9,13 @@
 //! the least loaded IO thread, together with its TLS session and the client's identity.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
-use quorate_net::rt::{self, ConnectionPermit, Detached, Remote, Stream};
+use bytes::Bytes;
+use quorate_net::rt::{self, ConnectionPermit, Detached, Remote};
 use quorate_net::tls::{PeerCertificate, ServerTls};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{debug, warn};
 
@@ -151,11 +149,15 @@ async fn establish(
         }
     }
     let handshake = permits.acquire().await;
-    let prefixed = PrefixedStream { first, stream };
+    // Replay the byte, if any, that was read to detect TLS.
+    let (reader, writer) = tokio::io::split(stream);
+    let prefixed = tokio::io::join(io::Cursor::new(first).chain(reader), writer);
     let address = remote.address().map(|address| address.ip());
     let accepted = tls_config.tls.accept(prefixed, address).await?;
     drop(handshake);
-    let (PrefixedStream { stream, .. }, connection) = accepted.stream.into_inner();
+    let (prefixed, connection) = accepted.stream.into_inner();
+    let (reader, writer) = prefixed.into_inner();
+    let stream = reader.into_inner().1.unsplit(writer);
     let setup = ConnectionSetup {
         read_ahead: Bytes::new(),
         session: Some(TlsSession::new(connection)),
@@ -191,45 +193,5 @@ fn log_rejected(remote: Remote, error: &io::Error) {
         debug!("remote-addr" = %remote, error = %error, "rejected connection on client endpoint");
     } else {
         warn!("remote-addr" = %remote, error = %error, "rejected connection on client endpoint");
-    }
-}
-
-/// A stream that replays the byte, if any, that was read to detect TLS.
-struct PrefixedStream {
-    first: Bytes,
-    stream: Stream,
-}
-
-impl AsyncRead for PrefixedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.first.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(context, into);
-        }
-        let length = self.first.len().min(into.remaining());
-        into.put_slice(&self.first[..length]);
-        self.first.advance(length);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for PrefixedStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

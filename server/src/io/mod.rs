@@ -29,13 +29,8 @@ use crate::accounting;
 pub use crate::event_loop::LoopParts;
 use crate::event_loop::{EventLoop, TlsSession, scheduler};
 use crate::host::{Runtime, Thread};
-pub use crate::mailbox;
 use crate::priority::ThreadPriority;
 use crate::services::Services;
-
-/// An alias of [`IoThread`], kept for compatibility.
-pub use self::IoThread as IoCore;
-pub use LoopParts as CoreParts;
 
 /// How long to wait for connections to close at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
