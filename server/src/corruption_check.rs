@@ -180,7 +180,7 @@ pub(crate) async fn initial_check(
     let request_timeout = config.request_timeout();
     info!(
         "local-member-id" = own,
-        patience = ?request_timeout,
+        timeout = ?request_timeout,
         "starting initial corruption check"
     );
     let view = recovered.view();
