@@ -112,17 +112,10 @@ impl Harness {
                 }
             }
             Step::Checkpoint => {
-                let checkpoints = self.lessor.due_checkpoints(at(self.now));
-                assert!(
-                    checkpoints
-                        .iter()
-                        .all(|checkpoint| checkpoint.remaining_ttl > 0)
-                );
-                self.log.extend(
-                    checkpoints
-                        .into_iter()
-                        .map(|checkpoint| (checkpoint, false)),
-                );
+                for checkpoint in self.lessor.due_checkpoints(at(self.now)) {
+                    assert!(checkpoint.remaining_ttl > 0);
+                    self.log.push((checkpoint, false));
+                }
             }
             Step::Apply => self.apply(true),
             Step::Elect { log_lost } => {

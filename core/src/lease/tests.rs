@@ -18,50 +18,49 @@ pub(super) fn leader(checkpoint: bool) -> Lessor {
     lessor
 }
 
-fn expired_ids(lessor: &mut Lessor, ms: u64) -> Vec<i64> {
+/// A lease whose TTL is long enough to be checkpointed.
+const LONG: LeaseId = LeaseId(3);
+const CLEAR_FIRST: Renewal = Renewal::ClearFirst(pb::LeaseCheckpoint {
+    id: LONG.0,
+    remaining_ttl: 0,
+});
+
+/// Returns a leader that takes lease checkpoints, and granted [`LONG`] for 1000 s at time 0.
+fn leader_with_long_lease() -> Lessor {
+    let mut lessor = leader(true);
+    lessor.grant(at(0), LONG, 1000).unwrap();
     lessor
-        .expired(at(ms), usize::MAX)
-        .into_iter()
-        .map(|id| id.0)
-        .collect()
+}
+
+fn ttl_at(lessor: &Lessor, ms: u64, id: LeaseId) -> i64 {
+    lessor.time_to_live(at(ms), id, false).unwrap().ttl
+}
+
+fn expired_ids(lessor: &mut Lessor, ms: u64) -> Vec<i64> {
+    let expired = lessor.expired(at(ms), usize::MAX);
+    expired.iter().map(|id| id.0).collect()
 }
 
 #[test]
 fn ttl_min_is_one_and_a_half_elections_rounded_up() {
     assert_eq!(Config::default().ttl_min, 2);
-    assert_eq!(
-        Config::new(Duration::from_millis(100), 11, false).ttl_min,
-        2
-    );
-    assert_eq!(
-        Config::new(Duration::from_millis(500), 10, false).ttl_min,
-        8
-    );
-    assert_eq!(Config::new(Duration::from_millis(10), 10, false).ttl_min, 1);
+    for (tick_ms, election_ticks, ttl_min) in [(100, 11, 2), (500, 10, 8), (10, 10, 1)] {
+        let config = Config::new(Duration::from_millis(tick_ms), election_ticks, false);
+        assert_eq!(config.ttl_min, ttl_min);
+    }
 }
 
 #[test]
 fn grant_results_match_etcd() {
     let mut lessor = Lessor::default();
-    assert_eq!(
-        lessor.grant(at(0), LeaseId(0), 10),
-        Err(RequestError::LeaseNotFound)
-    );
-    assert_eq!(
-        lessor.grant(at(0), LeaseId(1), TTL_MAX + 1),
-        Err(RequestError::LeaseTTLTooLarge)
-    );
-    assert_eq!(lessor.grant(at(0), LeaseId(1), TTL_MAX), Ok(TTL_MAX));
-    assert_eq!(
-        lessor.grant(at(0), LeaseId(1), 10),
-        Err(RequestError::LeaseExist)
-    );
-    assert_eq!(
-        lessor.grant(at(0), LeaseId(1), TTL_MAX + 1),
-        Err(RequestError::LeaseTTLTooLarge)
-    );
-    assert_eq!(lessor.grant(at(0), LeaseId(-5), -7), Ok(2));
-    assert_eq!(lessor.grant(at(0), LeaseId(i64::MAX), 0), Ok(2));
+    let mut grant = |id, ttl| lessor.grant(at(0), LeaseId(id), ttl);
+    assert_eq!(grant(0, 10), Err(RequestError::LeaseNotFound));
+    assert_eq!(grant(1, TTL_MAX + 1), Err(RequestError::LeaseTTLTooLarge));
+    assert_eq!(grant(1, TTL_MAX), Ok(TTL_MAX));
+    assert_eq!(grant(1, 10), Err(RequestError::LeaseExist));
+    assert_eq!(grant(1, TTL_MAX + 1), Err(RequestError::LeaseTTLTooLarge));
+    assert_eq!(grant(-5, -7), Ok(2));
+    assert_eq!(grant(i64::MAX, 0), Ok(2));
 }
 
 #[test]
@@ -76,17 +75,8 @@ fn revoke_returns_only_the_attached_keys_in_byte_order() {
         lessor.detach(LeaseId(id), b"never attached");
     }
     for id in [1, i64::MAX, -1, i64::MIN, 2] {
-        let expected: Vec<_> = ["a", "ab", "b", "\u{ff}"]
-            .iter()
-            .map(|key| format!("{key}{id}").into_bytes())
-            .collect();
-        assert_eq!(
-            lessor
-                .keys(LeaseId(id))
-                .map(<[u8]>::to_vec)
-                .collect::<Vec<_>>(),
-            expected
-        );
+        let expected = ["a", "ab", "b", "\u{ff}"].map(|key| format!("{key}{id}").into_bytes());
+        assert_eq!(lessor.keys(LeaseId(id)).collect::<Vec<_>>(), expected);
         assert_eq!(lessor.revoke(LeaseId(id)).unwrap(), expected);
         assert_eq!(lessor.revoke(LeaseId(id)), Err(RequestError::LeaseNotFound));
         lessor.check();
@@ -267,10 +257,7 @@ fn leases_of_one_ttl_are_spread_after_an_election_and_never_shortened() {
     }
     assert_eq!(lessor.renew(at(1_000), LeaseId(3000)), Renewal::Renewed(60));
     assert_eq!(
-        lessor
-            .time_to_live(at(1_000), LeaseId(3000), false)
-            .unwrap()
-            .ttl,
+        ttl_at(&lessor, 1_000, LeaseId(3000)),
         60,
         "a renewal removes the extra delay"
     );
@@ -298,25 +285,16 @@ fn checkpoints_record_the_remaining_ttl_of_long_leases() {
     lessor.checkpoint(at(300_001), LeaseId(3), 700);
     lessor.checkpoint(at(300_001), LeaseId(99), 700);
     lessor.check();
-    assert_eq!(
-        lessor
-            .export()
-            .map(|lease| lease.remaining_ttl)
-            .collect::<Vec<_>>(),
-        [0, 1, 700]
-    );
+    let remaining: Vec<_> = lessor.export().map(|lease| lease.remaining_ttl).collect();
+    assert_eq!(remaining, [0, 1, 700]);
     assert_eq!(expired_ids(&mut lessor, 301_000), [1, 2]);
     assert_eq!(lessor.due_checkpoints(at(600_001)), [checkpoint(3, 400)]);
 }
 
 #[test]
 fn checkpoint_is_skipped_right_after_a_renewal() {
-    let mut lessor = leader(true);
-    lessor.grant(at(0), LeaseId(3), 1000).unwrap();
-    assert_eq!(
-        lessor.renew(at(300_000), LeaseId(3)),
-        Renewal::Renewed(1000)
-    );
+    let mut lessor = leader_with_long_lease();
+    assert_eq!(lessor.renew(at(300_000), LONG), Renewal::Renewed(1000));
     assert_eq!(lessor.due_checkpoints(at(300_000)), []);
     assert_eq!(lessor.deadline(), at(600_000));
     assert_eq!(lessor.due_checkpoints(at(600_000)).len(), 1);
@@ -324,37 +302,14 @@ fn checkpoint_is_skipped_right_after_a_renewal() {
 
 #[test]
 fn renewal_clears_an_applied_checkpoint_first() {
-    let mut lessor = leader(true);
-    lessor.grant(at(0), LeaseId(3), 1000).unwrap();
-    lessor.checkpoint(at(300_000), LeaseId(3), 700);
-    assert_eq!(
-        lessor
-            .time_to_live(at(300_000), LeaseId(3), false)
-            .unwrap()
-            .ttl,
-        700
-    );
-    let clear = pb::LeaseCheckpoint {
-        id: 3,
-        remaining_ttl: 0,
-    };
-    assert_eq!(
-        lessor.renew(at(400_000), LeaseId(3)),
-        Renewal::ClearFirst(clear)
-    );
-    assert_eq!(
-        lessor
-            .time_to_live(at(400_000), LeaseId(3), false)
-            .unwrap()
-            .ttl,
-        600,
-        "not renewed yet"
-    );
-    lessor.checkpoint(at(400_001), LeaseId(3), 0);
-    assert_eq!(
-        lessor.renew(at(400_001), LeaseId(3)),
-        Renewal::Renewed(1000)
-    );
+    let mut lessor = leader_with_long_lease();
+    lessor.checkpoint(at(300_000), LONG, 700);
+    assert_eq!(ttl_at(&lessor, 300_000, LONG), 700);
+
+    assert_eq!(lessor.renew(at(400_000), LONG), CLEAR_FIRST);
+    assert_eq!(ttl_at(&lessor, 400_000, LONG), 600, "not renewed yet");
+    lessor.checkpoint(at(400_001), LONG, 0);
+    assert_eq!(lessor.renew(at(400_001), LONG), Renewal::Renewed(1000));
     lessor.check();
 }
 
@@ -364,13 +319,10 @@ fn new_leader_uses_the_checkpointed_ttl() {
         ttl_min: 2,
         checkpoint: true,
     });
-    lessor.grant(at(0), LeaseId(3), 1000).unwrap();
-    lessor.checkpoint(at(0), LeaseId(3), 400);
+    lessor.grant(at(0), LONG, 1000).unwrap();
+    lessor.checkpoint(at(0), LONG, 400);
     lessor.promote(at(0), ELECTION_TIMEOUT);
-    assert_eq!(
-        lessor.time_to_live(at(0), LeaseId(3), false).unwrap().ttl,
-        401
-    );
+    assert_eq!(ttl_at(&lessor, 0, LONG), 401);
     assert_eq!(
         lessor.deadline(),
         at(300_000),
@@ -388,12 +340,8 @@ fn restored_lessor_equals_the_exported_one() {
     lessor.checkpoint(at(0), LeaseId(5), 20);
     lessor.attach(LeaseId(5), "k");
     let rows: Vec<_> = lessor.export().collect();
-    assert_eq!(
-        rows.iter()
-            .map(|row| (row.id, row.ttl, row.remaining_ttl))
-            .collect::<Vec<_>>(),
-        [(-3, 2, 0), (1, 10, 0), (5, 50, 20)]
-    );
+    let fields = rows.iter().map(|row| (row.id, row.ttl, row.remaining_ttl));
+    assert!(fields.eq([(-3, 2, 0), (1, 10, 0), (5, 50, 20)]), "{rows:?}");
     let keys = [
         (LeaseId(5), Bytes::from_static(b"k")),
         (LeaseId(9), Bytes::from_static(b"orphan")),
@@ -407,72 +355,51 @@ fn restored_lessor_equals_the_exported_one() {
 
 #[test]
 fn renewal_waits_for_an_in_flight_checkpoint() {
-    let mut lessor = leader(true);
-    lessor.grant(at(0), LeaseId(3), 1000).unwrap();
+    let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
     // If this renewal succeeded, the in-flight checkpoint would shorten the lease at the next
     // election.
-    assert!(matches!(
-        lessor.renew(at(300_001), LeaseId(3)),
-        Renewal::ClearFirst(_)
-    ));
-    lessor.checkpoint(at(300_002), LeaseId(3), 700);
-    assert!(matches!(
-        lessor.renew(at(300_003), LeaseId(3)),
-        Renewal::ClearFirst(_)
-    ));
-    lessor.checkpoint(at(300_004), LeaseId(3), 0);
-    assert_eq!(
-        lessor.renew(at(300_005), LeaseId(3)),
-        Renewal::Renewed(1000)
-    );
+    assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
+    lessor.checkpoint(at(300_002), LONG, 700);
+    assert_eq!(lessor.renew(at(300_003), LONG), CLEAR_FIRST);
+    lessor.checkpoint(at(300_004), LONG, 0);
+    assert_eq!(lessor.renew(at(300_005), LONG), Renewal::Renewed(1000));
 }
 
 /// Regression test for a bug found by `lease_never_expires_early`: a clearing checkpoint was
 /// assumed to undo a checkpoint that was proposed after it.
 #[test]
 fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
-    let mut lessor = leader(true);
-    lessor.grant(at(0), LeaseId(3), 1000).unwrap();
+    let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    lessor.checkpoint(at(300_001), LeaseId(3), 700);
-    let clear_first = Renewal::ClearFirst(pb::LeaseCheckpoint {
-        id: 3,
-        remaining_ttl: 0,
-    });
-    assert_eq!(lessor.renew(at(599_999), LeaseId(3)), clear_first);
-    assert!(lessor.is_clearing(LeaseId(3)));
+    lessor.checkpoint(at(300_001), LONG, 700);
+
+    assert_eq!(lessor.renew(at(599_999), LONG), CLEAR_FIRST);
+    assert!(lessor.is_clearing(LONG));
     assert_eq!(lessor.due_checkpoints(at(600_001)).len(), 1);
     assert!(
-        !lessor.is_clearing(LeaseId(3)),
+        !lessor.is_clearing(LONG),
         "the clear precedes the new checkpoint"
     );
-    lessor.checkpoint(at(600_002), LeaseId(3), 0);
-    assert_eq!(lessor.renew(at(600_003), LeaseId(3)), clear_first);
-    assert!(lessor.is_clearing(LeaseId(3)));
-    lessor.checkpoint(at(600_004), LeaseId(3), 400);
-    lessor.checkpoint(at(600_005), LeaseId(3), 0);
-    assert_eq!(
-        lessor.renew(at(600_006), LeaseId(3)),
-        Renewal::Renewed(1000)
-    );
+    lessor.checkpoint(at(600_002), LONG, 0);
+    assert_eq!(lessor.renew(at(600_003), LONG), CLEAR_FIRST);
+    assert!(lessor.is_clearing(LONG));
+    lessor.checkpoint(at(600_004), LONG, 400);
+    lessor.checkpoint(at(600_005), LONG, 0);
+    assert_eq!(lessor.renew(at(600_006), LONG), Renewal::Renewed(1000));
 }
 
 #[test]
 fn dropped_checkpoints_do_not_block_renewals() {
-    let mut lessor = leader(true);
-    lessor.grant(at(0), LeaseId(3), 1000).unwrap();
+    let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
     // The checkpoint above and the first clearing checkpoint are both dropped, and so is a second
     // checkpoint that is proposed after them.
-    assert!(matches!(
-        lessor.renew(at(300_001), LeaseId(3)),
-        Renewal::ClearFirst(_)
-    ));
+    assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     assert_eq!(lessor.due_checkpoints(at(600_000)).len(), 1);
     let mut clears = 0;
-    while let Renewal::ClearFirst(checkpoint) = lessor.renew(at(600_001), LeaseId(3)) {
-        lessor.checkpoint(at(600_001), LeaseId(3), checkpoint.remaining_ttl);
+    while let Renewal::ClearFirst(checkpoint) = lessor.renew(at(600_001), LONG) {
+        lessor.checkpoint(at(600_001), LONG, checkpoint.remaining_ttl);
         clears += 1;
     }
     assert_eq!(clears, 2);

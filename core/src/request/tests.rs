@@ -3,50 +3,22 @@
 use quorate_proto::etcdserverpb as pb;
 
 use super::*;
+use crate::error::RequestError::{
+    DuplicateKey, EmptyKey, InvalidSortOption, KeyNotFound, LeaseProvided, TooManyOps,
+    ValueProvided,
+};
+use crate::testing::requests::op::{self, delete, get, nested};
+use crate::testing::requests::{
+    compare_request, is_in_range, put_request, range_request, txn_request as txn,
+};
 
 fn put(key: &str) -> pb::RequestOp {
-    let put = pb::PutRequest {
-        key: key.to_owned().into(),
-        ..pb::PutRequest::default()
-    };
-    pb::RequestOp {
-        request: Some(Request::RequestPut(put)),
-    }
+    op::put(key, "")
 }
 
-fn delete(key: &str, range_end: &str) -> pb::RequestOp {
-    let delete = pb::DeleteRangeRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        prev_kv: false,
-    };
-    pb::RequestOp {
-        request: Some(Request::RequestDeleteRange(delete)),
-    }
-}
-
-fn get(key: &str) -> pb::RequestOp {
-    let range = pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..pb::RangeRequest::default()
-    };
-    pb::RequestOp {
-        request: Some(Request::RequestRange(range)),
-    }
-}
-
-fn nested(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(Request::RequestTxn(txn(success, failure))),
-    }
-}
-
-fn txn(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success,
-        failure,
-        ..pb::TxnRequest::default()
-    }
+/// Returns a nested transaction that runs `operation` in its success branch.
+fn inner(operation: pb::RequestOp) -> pb::RequestOp {
+    nested(vec![operation], vec![])
 }
 
 fn check(success: Vec<pb::RequestOp>) -> Result<(), RequestError> {
@@ -55,67 +27,32 @@ fn check(success: Vec<pb::RequestOp>) -> Result<(), RequestError> {
 
 #[test]
 fn empty_keys_are_rejected_everywhere() {
-    assert_eq!(
-        check_range(&pb::RangeRequest::default()),
-        Err(RequestError::EmptyKey)
-    );
-    assert_eq!(
-        check_put(&pb::PutRequest::default()),
-        Err(RequestError::EmptyKey)
-    );
-    assert_eq!(
-        check_delete_range(&pb::DeleteRangeRequest::default()),
-        Err(RequestError::EmptyKey)
-    );
-    for operation in [
-        put(""),
-        delete("", "z"),
-        get(""),
-        nested(vec![get("")], vec![]),
-    ] {
-        assert_eq!(
-            check_txn(&txn(vec![], vec![operation]), 128),
-            Err(RequestError::EmptyKey)
-        );
+    assert_eq!(check_range(&Default::default()), Err(EmptyKey));
+    assert_eq!(check_put(&Default::default()), Err(EmptyKey));
+    assert_eq!(check_delete_range(&Default::default()), Err(EmptyKey));
+    for operation in [put(""), delete("", "z"), get(""), inner(get(""))] {
+        assert_eq!(check_txn(&txn(vec![], vec![operation]), 128), Err(EmptyKey));
     }
-    let compare = pb::TxnRequest {
-        compare: vec![pb::Compare::default()],
-        ..pb::TxnRequest::default()
-    };
-    assert_eq!(check_txn(&compare, 128), Err(RequestError::EmptyKey));
+    let compare = compare_request(pb::Compare::default());
+    assert_eq!(check_txn(&compare, 128), Err(EmptyKey));
 }
 
 #[test]
 fn invalid_sort_options_are_rejected() {
     let range = |sort_order, sort_target| pb::RangeRequest {
-        key: "k".into(),
         sort_order,
         sort_target,
-        ..pb::RangeRequest::default()
+        ..range_request("k", "")
     };
     assert_eq!(check_range(&range(2, 4)), Ok(()));
-    assert_eq!(
-        check_range(&range(3, 0)),
-        Err(RequestError::InvalidSortOption)
-    );
-    assert_eq!(
-        check_range(&range(0, 5)),
-        Err(RequestError::InvalidSortOption)
-    );
-    assert_eq!(
-        check_range_stream(&range(0, 4)),
-        Ok(()),
-        "sort order NONE accepts any target"
-    );
+    assert_eq!(check_range(&range(3, 0)), Err(InvalidSortOption));
+    assert_eq!(check_range(&range(0, 5)), Err(InvalidSortOption));
+    // Sort order NONE accepts any target.
+    assert_eq!(check_range_stream(&range(0, 4)), Ok(()));
     assert_eq!(check_range_stream(&range(1, 0)), Ok(()));
-    let error_message = |request| {
-        check_range_stream(&request)
-            .unwrap_err()
-            .message()
-            .to_owned()
-    };
+    let error = |request| check_range_stream(&request).unwrap_err();
     assert_eq!(
-        error_message(range(2, 0)),
+        error(range(2, 0)).message(),
         "RangeStream does not support custom sort orders"
     );
     let filtered = pb::RangeRequest {
@@ -123,150 +60,80 @@ fn invalid_sort_options_are_rejected() {
         ..range(0, 0)
     };
     assert_eq!(
-        error_message(filtered),
+        error(filtered).message(),
         "RangeStream does not support revision filters"
     );
 }
 
 #[test]
 fn ignore_flags_reject_a_provided_value_or_lease() {
-    let put = pb::PutRequest {
-        key: "k".into(),
-        value: "v".into(),
-        lease: 1,
-        ..pb::PutRequest::default()
-    };
-    assert_eq!(
-        check_put(&pb::PutRequest {
-            ignore_value: true,
-            ..put.clone()
-        }),
-        Err(RequestError::ValueProvided)
-    );
-    assert_eq!(
-        check_put(&pb::PutRequest {
-            ignore_lease: true,
-            ..put.clone()
-        }),
-        Err(RequestError::LeaseProvided)
-    );
-    assert_eq!(check_put(&put), Ok(()));
+    for (ignore_value, ignore_lease, expected) in [
+        (true, false, Err(ValueProvided)),
+        (false, true, Err(LeaseProvided)),
+        (false, false, Ok(())),
+    ] {
+        let mut put = put_request("k", "v", 1);
+        (put.ignore_value, put.ignore_lease) = (ignore_value, ignore_lease);
+        assert_eq!(check_put(&put), expected);
+    }
 }
 
 #[test]
 fn operation_without_request_is_key_not_found() {
-    assert_eq!(
-        check(vec![pb::RequestOp::default()]),
-        Err(RequestError::KeyNotFound)
-    );
+    assert_eq!(check(vec![pb::RequestOp::default()]), Err(KeyNotFound));
 }
 
 #[test]
 fn nested_txns_share_the_operation_limit_with_their_parent() {
     let gets = |count| vec![get("k"); count];
-    assert_eq!(check_txn(&txn(gets(4), vec![]), 4), Ok(()));
-    assert_eq!(
-        check_txn(&txn(vec![], gets(5)), 4),
-        Err(RequestError::TooManyOps)
-    );
-    assert_eq!(
-        check_txn(&txn(vec![nested(gets(3), vec![])], vec![]), 4),
-        Ok(())
-    );
-    assert_eq!(
-        check_txn(&txn(vec![nested(gets(4), vec![])], vec![]), 4),
-        Err(RequestError::TooManyOps)
-    );
+    let nested_gets = |count| vec![nested(gets(count), vec![])];
+    let check = |success, failure| check_txn(&txn(success, failure), 4);
+    assert_eq!(check(gets(4), vec![]), Ok(()));
+    assert_eq!(check(vec![], gets(5)), Err(TooManyOps));
+    assert_eq!(check(nested_gets(3), vec![]), Ok(()));
+    assert_eq!(check(nested_gets(4), vec![]), Err(TooManyOps));
     // The parent uses up as many operations as its longest list has, even if that is the other
     // branch.
-    assert_eq!(
-        check_txn(&txn(vec![nested(gets(3), vec![])], gets(2)), 4),
-        Err(RequestError::TooManyOps)
-    );
+    assert_eq!(check(nested_gets(3), gets(2)), Err(TooManyOps));
 }
 
 #[test]
 fn put_must_not_overlap_another_put_or_a_delete() {
-    let duplicate = Err(RequestError::DuplicateKey);
+    let duplicate = Err(DuplicateKey);
     assert_eq!(check(vec![put("a"), put("b")]), Ok(()));
     assert_eq!(check(vec![put("a"), put("a")]), duplicate);
     assert_eq!(check(vec![put("b"), delete("a", "c")]), duplicate);
-    assert_eq!(
-        check(vec![delete("a", "c"), put("c")]),
-        Ok(()),
-        "the end is exclusive"
-    );
+    assert_eq!(check(vec![delete("a", "c"), put("c")]), Ok(()));
     assert_eq!(check(vec![delete("b", ""), put("b")]), duplicate);
     assert_eq!(check(vec![delete("b", ""), put("b\0")]), Ok(()));
-    assert_eq!(
-        check(vec![delete("a", "d"), delete("b", "z"), delete("c", "")]),
-        Ok(()),
-        "deletions may overlap"
-    );
-    assert_eq!(
-        check_txn(&txn(vec![put("a")], vec![put("a")]), 128),
-        Ok(()),
-        "only one branch runs"
-    );
-    assert_eq!(
-        check_txn(&txn(vec![], vec![put("a"), put("a")]), 128),
-        duplicate
-    );
+    let overlapping_deletes = vec![delete("a", "d"), delete("b", "z"), delete("c", "")];
+    assert_eq!(check(overlapping_deletes), Ok(()));
+    let check_branches = |success, failure| check_txn(&txn(success, failure), 128);
+    assert_eq!(check_branches(vec![put("a")], vec![put("a")]), Ok(()));
+    assert_eq!(check_branches(vec![], vec![put("a"), put("a")]), duplicate);
 }
 
 #[test]
 fn overlap_check_includes_nested_txns() {
-    let duplicate = Err(RequestError::DuplicateKey);
-    assert_eq!(
-        check(vec![nested(vec![put("a")], vec![put("a")])]),
-        Ok(()),
-        "only one branch runs"
-    );
-    assert_eq!(
-        check(vec![nested(vec![put("a")], vec![]), put("a")]),
-        duplicate
-    );
-    assert_eq!(
-        check(vec![
-            nested(vec![put("a")], vec![]),
-            nested(vec![], vec![put("a")])
-        ]),
-        duplicate
-    );
-    assert_eq!(
-        check(vec![nested(vec![put("a")], vec![]), delete("a", "")]),
-        duplicate
-    );
-    assert_eq!(
-        check(vec![nested(vec![delete("a", "")], vec![]), put("a")]),
-        duplicate
-    );
-    assert_eq!(
-        check(vec![
-            nested(vec![delete("a", "")], vec![]),
-            nested(vec![put("a")], vec![])
-        ]),
-        duplicate
-    );
-    assert_eq!(
-        check(vec![nested(
-            vec![nested(vec![put("a"), put("a")], vec![])],
-            vec![]
-        )]),
-        duplicate
-    );
+    // Only one branch runs.
+    assert_eq!(check(vec![nested(vec![put("a")], vec![put("a")])]), Ok(()));
+    for operations in [
+        vec![inner(put("a")), put("a")],
+        vec![inner(put("a")), nested(vec![], vec![put("a")])],
+        vec![inner(put("a")), delete("a", "")],
+        vec![inner(delete("a", "")), put("a")],
+        vec![inner(delete("a", "")), inner(put("a"))],
+        vec![inner(nested(vec![put("a"), put("a")], vec![]))],
+    ] {
+        let result = check(operations.clone());
+        assert_eq!(result, Err(DuplicateKey), "{operations:?}");
+    }
 }
 
 #[test]
 fn quirks_of_etcds_overlap_check_are_kept() {
     // A nested delete that overlaps an earlier nested put is not detected.
-    assert_eq!(
-        check(vec![
-            nested(vec![put("a")], vec![]),
-            nested(vec![delete("a", "")], vec![])
-        ]),
-        Ok(())
-    );
+    assert_eq!(check(vec![inner(put("a")), inner(delete("a", ""))]), Ok(()));
     // A nested transaction may delete a key in its success branch and put it in its failure branch.
     assert_eq!(
         check(vec![nested(vec![delete("a", "")], vec![put("a")])]),
@@ -276,31 +143,21 @@ fn quirks_of_etcds_overlap_check_are_kept() {
 
 #[test]
 fn unbounded_delete_overlaps_all_keys_from_its_start() {
-    let duplicate = Err(RequestError::DuplicateKey);
+    let duplicate = Err(DuplicateKey);
     for first in ["a", "b", "\0"] {
         assert_eq!(check(vec![delete(first, "\0"), put("b")]), duplicate);
         assert_eq!(check(vec![put("b"), delete(first, "\0")]), duplicate);
-        assert_eq!(
-            check(vec![nested(vec![delete(first, "\0")], vec![]), put("b")]),
-            duplicate
-        );
+        assert_eq!(check(vec![inner(delete(first, "\0")), put("b")]), duplicate);
         assert_eq!(
             check(vec![delete(first, "\0"), nested(vec![], vec![put("b")])]),
             duplicate
         );
     }
     assert_eq!(check(vec![delete("c", "\0"), put("b")]), Ok(()));
-    assert_eq!(
-        check(vec![delete("a", "\0\u{1}"), put("b")]),
-        Ok(()),
-        "an end before the first key is an empty range"
-    );
+    // An end before the first key is an empty range.
+    assert_eq!(check(vec![delete("a", "\0\u{1}"), put("b")]), Ok(()));
     // This put would crash etcd members, because it keeps the value of a deleted key.
-    let mut keeps_value = put("b");
-    if let Some(Request::RequestPut(put)) = &mut keeps_value.request {
-        put.ignore_value = true;
-    }
-    assert_eq!(check(vec![delete("a", "\0"), keeps_value]), duplicate);
+    assert_eq!(check(vec![delete("a", "\0"), op::touch("b")]), duplicate);
 }
 
 #[test]
@@ -318,7 +175,7 @@ fn overlap_check_matches_a_naive_implementation() {
     });
     proptest!(|(operations in prop::collection::vec(operation, 0..5))| {
         let expected = naive_overlap_check(&operations).map(drop);
-        prop_assert_eq!(check(operations), expected.ok_or(RequestError::DuplicateKey));
+        prop_assert_eq!(check(operations), expected.ok_or(DuplicateKey));
     });
 }
 
@@ -327,15 +184,10 @@ fn overlap_check_matches_a_naive_implementation() {
 fn naive_overlap_check(
     operations: &[pb::RequestOp],
 ) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteRangeRequest>)> {
-    fn covers(delete: &pb::DeleteRangeRequest, key: &[u8]) -> bool {
-        match &delete.range_end[..] {
-            [] => key == &delete.key[..],
-            [0] => key >= &delete.key[..],
-            end => key >= &delete.key[..] && key < end,
-        }
-    }
+    let covers = |it: &pb::DeleteRangeRequest, key: &[u8]| is_in_range(key, &it.key, &it.range_end);
     let requests = || operations.iter().flat_map(|operation| &operation.request);
-    let (mut puts, mut deletes) = (Vec::new(), Vec::new());
+    let mut puts = Vec::new();
+    let mut deletes: Vec<&pb::DeleteRangeRequest> = Vec::new();
     for request in requests() {
         if let Request::RequestDeleteRange(delete) = request {
             deletes.push(delete);
@@ -379,22 +231,14 @@ fn txn_is_read_only_if_its_top_level_has_only_ranges() {
 
 #[test]
 fn txn_with_only_compares_is_not_serializable() {
-    let serializable_get = || {
-        let mut get = get("a");
-        if let Some(Request::RequestRange(range)) = &mut get.request {
-            range.serializable = true;
-        }
-        get
+    let local = || {
+        let mut range = range_request("a", "");
+        range.serializable = true;
+        op::of(Request::RequestRange(range))
     };
-    assert!(is_serializable(&txn(
-        vec![serializable_get()],
-        vec![serializable_get()]
-    )));
-    assert!(is_serializable(&txn(vec![], vec![serializable_get()])));
-    assert!(!is_serializable(&txn(
-        vec![serializable_get()],
-        vec![get("a")]
-    )));
+    assert!(is_serializable(&txn(vec![local()], vec![local()])));
+    assert!(is_serializable(&txn(vec![], vec![local()])));
+    assert!(!is_serializable(&txn(vec![local()], vec![get("a")])));
     // A transaction without ranges has no `serializable` flag, so it is linearizable.
     let empty = txn(vec![], vec![]);
     assert!(is_read_only(&empty) && !is_serializable(&empty));
@@ -402,26 +246,11 @@ fn txn_with_only_compares_is_not_serializable() {
 
 #[test]
 fn txn_cost_is_that_of_the_more_expensive_branch() {
-    let one = txn_cost_bytes(&txn(vec![put("k")], vec![]));
-    assert_eq!(one, 257);
-    assert_eq!(
-        txn_cost_bytes(&txn(
-            vec![nested(vec![put("k")], vec![]), put("l")],
-            vec![put("m")]
-        )),
-        2 * one
-    );
-    assert_eq!(
-        txn_cost_bytes(&txn(vec![delete("a", "b"), get("c")], vec![])),
-        0
-    );
+    let cost = |success, failure| txn_cost_bytes(&txn(success, failure));
+    assert_eq!(cost(vec![put("k")], vec![]), 257);
+    assert_eq!(cost(vec![inner(put("k")), put("l")], vec![put("m")]), 514);
+    assert_eq!(cost(vec![delete("a", "b"), get("c")], vec![]), 0);
     assert!(fits_quota(100, 10, 111) && !fits_quota(100, 10, 110));
-    assert!(
-        fits_quota(1000, 0, 10),
-        "a request with zero cost always fits"
-    );
-    assert!(
-        fits_quota(u64::MAX, 10, -1),
-        "a negative quota means no limit"
-    );
+    assert!(fits_quota(1000, 0, 10), "zero cost always fits");
+    assert!(fits_quota(u64::MAX, 10, -1), "a negative quota is no limit");
 }

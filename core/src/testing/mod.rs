@@ -8,6 +8,8 @@ mod disk;
 mod fixtures;
 pub mod fuzz;
 mod power_loss;
+#[cfg(test)]
+pub(crate) mod requests;
 
 pub use disk::{TestDisk, TestFile};
 #[cfg(test)]

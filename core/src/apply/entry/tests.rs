@@ -1,7 +1,6 @@
 //! Tests for validating and decoding Raft entries.
 
 use quorate_proto::encode_entry;
-use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::read::LEVELS_MAX;
 
 use super::*;
@@ -9,46 +8,19 @@ use crate::apply::kv::{self, ResponseMode};
 use crate::lease::Lessor;
 use crate::mvcc::Store;
 use crate::request;
+use crate::testing::requests::{compare_request, op, put_request, raft_request, txn_request};
 
 /// The maximum nesting depth of transactions. The entry, the outer transaction, the innermost
 /// operation and its put each use one protobuf level, and each nested transaction uses two.
 const TXN_DEPTH_MAX: usize = (LEVELS_MAX as usize - 4) / 2;
 
-fn put(key: &str) -> pb::RequestOp {
-    let put = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "v".into(),
-        ..pb::PutRequest::default()
-    };
-    pb::RequestOp {
-        request: Some(Request::RequestPut(put)),
-    }
-}
-
-fn txn(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success,
-        ..pb::TxnRequest::default()
-    }
-}
-
 fn nested(depth: usize) -> pb::TxnRequest {
-    (0..depth).fold(txn(vec![put("deep")]), |inner, _| {
-        txn(vec![pb::RequestOp {
-            request: Some(Request::RequestTxn(inner)),
-        }])
-    })
+    let wrap = |inner, _| op::nested(vec![inner], vec![]);
+    txn_request(vec![(0..depth).fold(op::put("deep", "v"), wrap)], vec![])
 }
 
 fn encoded(request: pb::InternalRaftRequest) -> Bytes {
     encode_entry(request).into()
-}
-
-fn txn_entry(txn: pb::TxnRequest) -> Bytes {
-    encoded(pb::InternalRaftRequest {
-        txn: Some(txn),
-        ..pb::InternalRaftRequest::default()
-    })
 }
 
 #[test]
@@ -57,7 +29,7 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
         let proposed = nested(depth);
         request::check_txn(&proposed, depth + 1).unwrap();
         assert_eq!(request::txn_cost_bytes(&proposed), 256 + 5);
-        let entry = txn_entry(proposed);
+        let entry = encoded(raft_request!(txn: proposed));
         check(&entry).unwrap();
         let read = read(entry).unwrap().unwrap();
         let txn = read.txn.unwrap();
@@ -69,13 +41,10 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
         assert!(format!("{txn:?}").contains("deep"));
         assert_eq!(decode(response.encode_to_vec()), Ok(response));
     }
-    let too_deep = txn_entry(nested(TXN_DEPTH_MAX + 1));
+    let too_deep = encoded(raft_request!(txn: nested(TXN_DEPTH_MAX + 1)));
     assert_eq!(check(&too_deep), Err(RequestError::TooManyOps));
-    assert_eq!(
-        unsupported_reason(&too_deep),
-        None,
-        "etcd may accept this depth, so it must be applied"
-    );
+    // etcd may accept this depth, so it must be applied.
+    assert_eq!(unsupported_reason(&too_deep), None);
 }
 
 #[test]
@@ -86,26 +55,15 @@ fn names_too_long_for_etcd_are_rejected() {
             hashed_password: "aGFzaA==".into(),
             ..pb::AuthUserAddRequest::default()
         };
-        encoded(pb::InternalRaftRequest {
-            auth_user_add: Some(add),
-            ..pb::InternalRaftRequest::default()
-        })
+        encoded(raft_request!(auth_user_add: add))
     };
-    let role = |name: String| {
-        encoded(pb::InternalRaftRequest {
-            auth_role_add: Some(pb::AuthRoleAddRequest { name }),
-            ..pb::InternalRaftRequest::default()
-        })
-    };
+    let role = |name| encoded(raft_request!(auth_role_add: pb::AuthRoleAddRequest { name }));
     for entry_of in [&user as &dyn Fn(String) -> Bytes, &role] {
         assert_eq!(check(&entry_of("n".repeat(NAME_BYTES_MAX))), Ok(()));
         let too_long = entry_of("n".repeat(NAME_BYTES_MAX + 1));
         assert_eq!(check(&too_long), Err(RequestError::NameTooLong));
-        assert_eq!(
-            unsupported_reason(&too_long),
-            None,
-            "a long name that is already in the log is applied"
-        );
+        // A long name that is already in the log is applied.
+        assert_eq!(unsupported_reason(&too_long), None);
     }
 }
 
@@ -116,10 +74,7 @@ fn plaintext_password_is_neither_proposed_nor_applied() {
         password: "secret".into(),
         ..pb::AuthUserAddRequest::default()
     };
-    let entry = encoded(pb::InternalRaftRequest {
-        auth_user_add: Some(add),
-        ..pb::InternalRaftRequest::default()
-    });
+    let entry = encoded(raft_request!(auth_user_add: add));
     assert!(check(&entry).is_err());
     assert_eq!(unsupported_reason(&entry).as_deref(), Some(PLAIN_PASSWORD));
 }
@@ -145,27 +100,14 @@ fn only_v2_puts_of_cluster_metadata_are_skipped() {
 
 #[test]
 fn first_key_finds_the_put_or_compare_key() {
-    let put = pb::InternalRaftRequest {
-        id: 7,
-        put: Some(pb::PutRequest {
-            key: "put".into(),
-            value: "value".into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
+    let mut put = raft_request!(put: put_request("put", "value", 0));
+    put.id = 7;
     let compare = pb::Compare {
         target: pb::compare::CompareTarget::Mod as i32,
         key: "compared".into(),
         ..Default::default()
     };
-    let txn = pb::InternalRaftRequest {
-        txn: Some(pb::TxnRequest {
-            compare: vec![compare],
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
+    let txn = raft_request!(txn: compare_request(compare));
     for (request, key) in [(put, "put"), (txn, "compared")] {
         let entry = request.encode_to_vec();
         assert_eq!(first_key(&entry), Some(key.as_bytes()));

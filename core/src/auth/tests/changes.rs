@@ -4,7 +4,7 @@ use quorate_proto::authpb::{Role, User};
 
 use super::*;
 
-fn assert_rejected(auth: &mut Auth, request: &pb::InternalRaftRequest, error: RequestError) {
+fn assert_rejected(auth: &mut Auth, request: &RaftRequest, error: RequestError) {
     let before = auth.export();
     assert_eq!(apply(auth, request), Err(error), "{request:?}");
     assert_eq!(auth.export(), before, "a rejected request changes nothing");
@@ -13,15 +13,13 @@ fn assert_rejected(auth: &mut Auth, request: &pb::InternalRaftRequest, error: Re
 #[test]
 fn enable_requires_root_user_and_role_and_is_idempotent() {
     let mut auth = Auth::default();
-    assert_rejected(&mut auth, &enable(), RequestError::RootUserNotExist);
+    assert_rejected(&mut auth, &enable(), RootUserNotExist);
     apply_all(&mut auth, &[add_user("root")]);
-    assert_rejected(&mut auth, &enable(), RequestError::RootRoleNotExist);
+    assert_rejected(&mut auth, &enable(), RootRoleNotExist);
     // The `root` role must be granted, but does not have to exist.
     apply_all(&mut auth, &[grant_role("root", "root"), enable(), enable()]);
-    assert_eq!(
-        (auth.rules().is_enabled(), auth.rules().revision()),
-        (true, 3)
-    );
+    assert!(auth.rules().is_enabled());
+    assert_eq!(auth.rules().revision(), 3);
 }
 
 #[test]
@@ -31,31 +29,17 @@ fn disabling_counts_as_a_change_only_when_auth_is_on() {
     assert_eq!((auth.export().enabled, auth.rules().revision()), (None, 1));
     let mut auth = enabled();
     apply_all(&mut auth, &[disable(), disable()]);
-    assert_eq!(
-        (auth.export().enabled, auth.rules().revision()),
-        (Some(false), 4)
-    );
+    assert_eq!(auth.export().enabled, Some(false));
+    assert_eq!(auth.rules().revision(), 4);
 }
 
 #[test]
 fn root_cannot_be_removed_while_auth_is_enabled() {
     let mut auth = enabled();
     apply_all(&mut auth, &[add_role("root")]);
-    assert_rejected(
-        &mut auth,
-        &delete_user("root"),
-        RequestError::InvalidAuthMgmt,
-    );
-    assert_rejected(
-        &mut auth,
-        &delete_role("root"),
-        RequestError::InvalidAuthMgmt,
-    );
-    assert_rejected(
-        &mut auth,
-        &revoke_role("root", "root"),
-        RequestError::InvalidAuthMgmt,
-    );
+    assert_rejected(&mut auth, &delete_user("root"), InvalidAuthMgmt);
+    assert_rejected(&mut auth, &delete_role("root"), InvalidAuthMgmt);
+    assert_rejected(&mut auth, &revoke_role("root", "root"), InvalidAuthMgmt);
     apply_all(
         &mut auth,
         &[disable(), delete_role("root"), delete_user("root")],
@@ -65,98 +49,48 @@ fn root_cannot_be_removed_while_auth_is_enabled() {
 #[test]
 fn user_errors_match_etcd() {
     let mut auth = Auth::default();
-    assert_rejected(&mut auth, &add_user(""), RequestError::UserEmpty);
+    assert_rejected(&mut auth, &add_user(""), UserEmpty);
     apply_all(&mut auth, &[add_user("alice")]);
-    assert_rejected(
-        &mut auth,
-        &add_user("alice"),
-        RequestError::UserAlreadyExist,
-    );
-    assert_rejected(&mut auth, &delete_user("bob"), RequestError::UserNotFound);
-    assert_rejected(
-        &mut auth,
-        &change_password("bob", HASH),
-        RequestError::UserNotFound,
-    );
-    let not_base64 = RequestError::Other(
-        "auth: authentication failed, password was given for no password user".into(),
-    );
+    assert_rejected(&mut auth, &add_user("alice"), UserAlreadyExist);
+    assert_rejected(&mut auth, &delete_user("bob"), UserNotFound);
+    assert_rejected(&mut auth, &change_password("bob", HASH), UserNotFound);
+    let not_base64 =
+        Other("auth: authentication failed, password was given for no password user".into());
     assert_rejected(&mut auth, &change_password("alice", "?"), not_base64);
-    assert_rejected(
-        &mut auth,
-        &grant_role("bob", "writer"),
-        RequestError::UserNotFound,
-    );
-    assert_rejected(
-        &mut auth,
-        &grant_role("alice", "writer"),
-        RequestError::RoleNotFound,
-    );
-    assert_rejected(
-        &mut auth,
-        &revoke_role("bob", "writer"),
-        RequestError::UserNotFound,
-    );
-    assert_rejected(
-        &mut auth,
-        &revoke_role("alice", "writer"),
-        RequestError::RoleNotGranted,
-    );
+    assert_rejected(&mut auth, &grant_role("bob", "writer"), UserNotFound);
+    assert_rejected(&mut auth, &grant_role("alice", "writer"), RoleNotFound);
+    assert_rejected(&mut auth, &revoke_role("bob", "writer"), UserNotFound);
+    assert_rejected(&mut auth, &revoke_role("alice", "writer"), RoleNotGranted);
 }
 
 #[test]
 fn role_errors_match_etcd() {
     let mut auth = Auth::default();
-    assert_rejected(&mut auth, &add_role(""), RequestError::RoleEmpty);
+    assert_rejected(&mut auth, &add_role(""), RoleEmpty);
     apply_all(&mut auth, &[add_role("writer")]);
-    assert_rejected(
-        &mut auth,
-        &add_role("writer"),
-        RequestError::RoleAlreadyExist,
-    );
-    assert_rejected(
-        &mut auth,
-        &delete_role("reader"),
-        RequestError::RoleNotFound,
-    );
-    assert_rejected(
-        &mut auth,
-        &grant("reader", Type::Read, b"a", b""),
-        RequestError::RoleNotFound,
-    );
-    assert_rejected(
-        &mut auth,
-        &revoke("reader", b"a", b""),
-        RequestError::RoleNotFound,
-    );
+    assert_rejected(&mut auth, &add_role("writer"), RoleAlreadyExist);
+    assert_rejected(&mut auth, &delete_role("reader"), RoleNotFound);
+    let request = grant("reader", Type::Read, b"a", b"");
+    assert_rejected(&mut auth, &request, RoleNotFound);
+    assert_rejected(&mut auth, &revoke("reader", b"a", b""), RoleNotFound);
     assert_rejected(
         &mut auth,
         &revoke("writer", b"a", b""),
-        RequestError::PermissionNotGranted,
+        PermissionNotGranted,
     );
-    for (key, range_end) in [
-        (b"" as &[u8], b"" as &[u8]),
-        (b"", b"\0"),
-        (b"b", b"a"),
-        (b"b", b"b"),
-    ] {
-        let request = grant("writer", Type::Read, key, range_end);
-        assert_rejected(&mut auth, &request, RequestError::InvalidAuthMgmt);
+    for (key, end) in [("", ""), ("", "\0"), ("b", "a"), ("b", "b")] {
+        let request = grant("writer", Type::Read, key.as_bytes(), end.as_bytes());
+        assert_rejected(&mut auth, &request, InvalidAuthMgmt);
     }
-    let without = pb::InternalRaftRequest {
-        auth_role_grant_permission: Some(pb::AuthRoleGrantPermissionRequest {
-            name: "nobody".into(),
-            perm: None,
-        }),
-        ..empty()
-    };
-    assert_rejected(&mut auth, &without, RequestError::PermissionNotGiven);
+    let (name, perm) = ("missing".into(), None);
+    let grant = pb::AuthRoleGrantPermissionRequest { name, perm };
+    let without = raft_request!(auth_role_grant_permission: grant);
+    assert_rejected(&mut auth, &without, PermissionNotGiven);
 }
 
 #[test]
 fn exported_records_match_etcd() {
-    let mut auth = Auth::default();
-    let requests = [
+    let auth = auth_after(&[
         add_user("bob"),
         add_user_without_password("alice"),
         add_role("writer"),
@@ -168,8 +102,7 @@ fn exported_records_match_etcd() {
         grant("writer", Type::Write, b"k", b""),
         grant("writer", Type::Write, b"a", b"\0"),
         grant("writer", Type::Readwrite, b"k", b""),
-    ];
-    apply_all(&mut auth, &requests);
+    ]);
     let exported = auth.export();
     assert_eq!((exported.enabled, exported.revision), (None, 10));
     let user = |name: &str, password: &'static [u8], roles: &[&str], no_password| User {
@@ -195,30 +128,26 @@ fn exported_records_match_etcd() {
 
 #[test]
 fn deleting_a_role_removes_it_from_all_users() {
-    let mut auth = Auth::default();
-    let requests = [
+    let auth = auth_after(&[
         add_role("reader"),
         add_user("alice"),
         add_user("bob"),
         grant_role("alice", "reader"),
         grant_role("bob", "reader"),
         delete_role("reader"),
-    ];
-    apply_all(&mut auth, &requests);
+    ]);
     assert!(auth.export().users.iter().all(|user| user.roles.is_empty()));
     assert_eq!(auth.rules().revision(), 7);
 }
 
 #[test]
 fn grant_updates_only_the_first_permission_of_a_key() {
-    let mut auth = Auth::default();
-    let requests = [
+    let mut auth = auth_after(&[
         add_role("reader"),
         grant("reader", Type::Read, b"a", b"b"),
         grant("reader", Type::Read, b"a", b"c"),
         grant("reader", Type::Write, b"a", b"c"),
-    ];
-    apply_all(&mut auth, &requests);
+    ]);
     // As in etcd 3.7.4, the second grant of [a, c) adds a duplicate, because only the first
     // permission with key `a`, which is [a, b), is considered for an update.
     let permissions = [
@@ -233,43 +162,29 @@ fn grant_updates_only_the_first_permission_of_a_key() {
 
 #[test]
 fn grant_that_leaves_a_stale_permission_is_detected() {
-    let mut auth = Auth::default();
-    let requests = [
+    let auth = auth_after(&[
         add_role("editor"),
         grant("editor", Type::Readwrite, b"a", b"b"),
         grant("editor", Type::Readwrite, b"a", b"c"),
-    ];
-    apply_all(&mut auth, &requests);
+    ]);
     let leaves_stale = |role, kind, end| {
         let granted = permission(kind, b"a", end);
         auth.rules().grant_leaves_stale_permission(role, &granted)
     };
     assert!(leaves_stale("editor", Type::Read, b"c"));
-    assert!(
-        !leaves_stale("editor", Type::Read, b"b"),
-        "the first permission is updated in place"
-    );
-    assert!(
-        !leaves_stale("editor", Type::Readwrite, b"c"),
-        "the type is unchanged"
-    );
-    assert!(
-        !leaves_stale("editor", Type::Read, b"d"),
-        "the range is new"
-    );
-    assert!(!leaves_stale("nobody", Type::Read, b"c"));
+    // The first permission is updated in place.
+    assert!(!leaves_stale("editor", Type::Read, b"b"));
+    // The type is unchanged.
+    assert!(!leaves_stale("editor", Type::Readwrite, b"c"));
+    // The range is new.
+    assert!(!leaves_stale("editor", Type::Read, b"d"));
+    assert!(!leaves_stale("missing", Type::Read, b"c"));
 }
 
 #[test]
 fn password_change_leaves_passwordless_user_without_password() {
-    let mut auth = Auth::default();
-    apply_all(
-        &mut auth,
-        &[
-            add_user_without_password("alice"),
-            change_password("alice", HASH),
-        ],
-    );
+    let add = add_user_without_password("alice");
+    let auth = auth_after(&[add, change_password("alice", HASH)]);
     assert_eq!(auth.export().users[0].password, "");
 }
 
@@ -277,12 +192,7 @@ fn password_change_leaves_passwordless_user_without_password() {
 fn root_role_reports_access_to_all_keys() {
     let mut auth = enabled();
     apply_all(&mut auth, &[add_role("root")]);
-    let get = pb::InternalRaftRequest {
-        auth_role_get: Some(pb::AuthRoleGetRequest {
-            role: "root".into(),
-        }),
-        ..empty()
-    };
+    let get = raft_request!(auth_role_get: pb::AuthRoleGetRequest { role: "root".into() });
     let Ok(Response::RoleGet(response)) = apply(&mut auth, &get) else {
         panic!("the role exists");
     };
@@ -315,21 +225,13 @@ const GO_BASE64_RESULTS: &[(&str, Option<&str>)] = &[
 #[test]
 fn password_hash_decoding_matches_go() {
     for &(base64, hash) in GO_BASE64_RESULTS {
-        let mut auth = Auth::default();
-        apply_all(&mut auth, &[add_user("alice")]);
+        let mut auth = auth_after(&[add_user("alice")]);
         let before = auth.rules().revision();
-        let changed = auth.apply(
-            Index(1),
-            Default::default(),
-            &change_password("alice", base64),
-        );
-        assert_eq!(changed.unwrap().is_ok(), hash.is_some(), "{base64:?}");
+        let changed = apply(&mut auth, &change_password("alice", base64));
+        assert_eq!(changed.is_ok(), hash.is_some(), "{base64:?}");
         let rules = auth.rules();
-        assert_eq!(
-            rules.revision(),
-            before + u64::from(hash.is_some()),
-            "{base64:?}"
-        );
+        let changes = rules.revision() - before;
+        assert_eq!(changes, u64::from(hash.is_some()), "{base64:?}");
         let stored = rules.user("alice").unwrap().password.clone();
         assert_eq!(stored, hash.unwrap_or("hash"), "{base64:?}");
     }

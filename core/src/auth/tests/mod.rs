@@ -6,111 +6,72 @@ mod permissions;
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::{self as pb, InternalRaftRequest as RaftRequest};
 
 use super::{Auth, Identity, TokenChange};
-use crate::error::RequestError;
+use crate::error::RequestError::{self, *};
 use crate::response::Response;
+use crate::testing::requests::raft_request;
 use crate::types::Index;
 
 /// base64 of "hash".
 const HASH: &str = "aGFzaA==";
 
-fn empty() -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest::default()
+fn enable() -> RaftRequest {
+    raft_request!(auth_enable: pb::AuthEnableRequest {})
 }
 
-fn enable() -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        auth_enable: Some(pb::AuthEnableRequest {}),
-        ..empty()
-    }
+fn disable() -> RaftRequest {
+    raft_request!(auth_disable: pb::AuthDisableRequest {})
 }
 
-fn disable() -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        auth_disable: Some(pb::AuthDisableRequest {}),
-        ..empty()
-    }
-}
-
-fn add_user(name: &str) -> pb::InternalRaftRequest {
+fn add_user(name: &str) -> RaftRequest {
     let add = pb::AuthUserAddRequest {
         name: name.into(),
         hashed_password: HASH.into(),
         ..pb::AuthUserAddRequest::default()
     };
-    pb::InternalRaftRequest {
-        auth_user_add: Some(add),
-        ..empty()
-    }
+    raft_request!(auth_user_add: add)
 }
 
-fn add_user_without_password(name: &str) -> pb::InternalRaftRequest {
+fn add_user_without_password(name: &str) -> RaftRequest {
     let add = pb::AuthUserAddRequest {
         name: name.into(),
         options: Some(UserAddOptions { no_password: true }),
         ..pb::AuthUserAddRequest::default()
     };
-    pb::InternalRaftRequest {
-        auth_user_add: Some(add),
-        ..empty()
-    }
+    raft_request!(auth_user_add: add)
 }
 
-fn delete_user(name: &str) -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        auth_user_delete: Some(pb::AuthUserDeleteRequest { name: name.into() }),
-        ..empty()
-    }
+fn delete_user(name: &str) -> RaftRequest {
+    raft_request!(auth_user_delete: pb::AuthUserDeleteRequest { name: name.into() })
 }
 
-fn change_password(name: &str, hashed_password: &str) -> pb::InternalRaftRequest {
+fn change_password(name: &str, hashed_password: &str) -> RaftRequest {
     let change = pb::AuthUserChangePasswordRequest {
         name: name.into(),
         hashed_password: hashed_password.into(),
         ..pb::AuthUserChangePasswordRequest::default()
     };
-    pb::InternalRaftRequest {
-        auth_user_change_password: Some(change),
-        ..empty()
-    }
+    raft_request!(auth_user_change_password: change)
 }
 
-fn grant_role(user: &str, role: &str) -> pb::InternalRaftRequest {
-    let grant = pb::AuthUserGrantRoleRequest {
-        user: user.into(),
-        role: role.into(),
-    };
-    pb::InternalRaftRequest {
-        auth_user_grant_role: Some(grant),
-        ..empty()
-    }
+fn grant_role(user: &str, role: &str) -> RaftRequest {
+    let (user, role) = (user.into(), role.into());
+    raft_request!(auth_user_grant_role: pb::AuthUserGrantRoleRequest { user, role })
 }
 
-fn revoke_role(name: &str, role: &str) -> pb::InternalRaftRequest {
-    let revoke = pb::AuthUserRevokeRoleRequest {
-        name: name.into(),
-        role: role.into(),
-    };
-    pb::InternalRaftRequest {
-        auth_user_revoke_role: Some(revoke),
-        ..empty()
-    }
+fn revoke_role(name: &str, role: &str) -> RaftRequest {
+    let (name, role) = (name.into(), role.into());
+    raft_request!(auth_user_revoke_role: pb::AuthUserRevokeRoleRequest { name, role })
 }
 
-fn add_role(name: &str) -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        auth_role_add: Some(pb::AuthRoleAddRequest { name: name.into() }),
-        ..empty()
-    }
+fn add_role(name: &str) -> RaftRequest {
+    raft_request!(auth_role_add: pb::AuthRoleAddRequest { name: name.into() })
 }
 
-fn delete_role(role: &str) -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        auth_role_delete: Some(pb::AuthRoleDeleteRequest { role: role.into() }),
-        ..empty()
-    }
+fn delete_role(role: &str) -> RaftRequest {
+    raft_request!(auth_role_delete: pb::AuthRoleDeleteRequest { role: role.into() })
 }
 
 fn permission(kind: Type, key: &[u8], range_end: &[u8]) -> Permission {
@@ -121,43 +82,31 @@ fn permission(kind: Type, key: &[u8], range_end: &[u8]) -> Permission {
     }
 }
 
-fn grant(role: &str, kind: Type, key: &[u8], range_end: &[u8]) -> pb::InternalRaftRequest {
-    let grant = pb::AuthRoleGrantPermissionRequest {
-        name: role.into(),
-        perm: Some(permission(kind, key, range_end)),
-    };
-    pb::InternalRaftRequest {
-        auth_role_grant_permission: Some(grant),
-        ..empty()
-    }
+fn grant(role: &str, kind: Type, key: &[u8], range_end: &[u8]) -> RaftRequest {
+    let (name, perm) = (role.into(), Some(permission(kind, key, range_end)));
+    raft_request!(auth_role_grant_permission: pb::AuthRoleGrantPermissionRequest { name, perm })
 }
 
-fn revoke(role: &str, key: &[u8], range_end: &[u8]) -> pb::InternalRaftRequest {
+fn revoke(role: &str, key: &[u8], range_end: &[u8]) -> RaftRequest {
     let revoke = pb::AuthRoleRevokePermissionRequest {
         role: role.into(),
         key: key.to_vec().into(),
         range_end: range_end.to_vec().into(),
     };
-    pb::InternalRaftRequest {
-        auth_role_revoke_permission: Some(revoke),
-        ..empty()
-    }
+    raft_request!(auth_role_revoke_permission: revoke)
 }
 
-fn login(name: &str, simple_token: &str) -> pb::InternalRaftRequest {
+fn login(name: &str, simple_token: &str) -> RaftRequest {
     let authenticate = pb::InternalAuthenticateRequest {
         name: name.into(),
         simple_token: simple_token.into(),
         ..pb::InternalAuthenticateRequest::default()
     };
-    pb::InternalRaftRequest {
-        authenticate: Some(authenticate),
-        ..empty()
-    }
+    raft_request!(authenticate: authenticate)
 }
 
 /// Applies an auth request and checks the invariants.
-fn apply(auth: &mut Auth, request: &pb::InternalRaftRequest) -> Result<Response, RequestError> {
+fn apply(auth: &mut Auth, request: &RaftRequest) -> Result<Response, RequestError> {
     let applied = auth
         .apply(Index(28), pb::ResponseHeader::default(), request)
         .unwrap();
@@ -166,7 +115,7 @@ fn apply(auth: &mut Auth, request: &pb::InternalRaftRequest) -> Result<Response,
 }
 
 /// Applies auth requests that must all succeed.
-fn apply_all(auth: &mut Auth, requests: &[pb::InternalRaftRequest]) {
+fn apply_all(auth: &mut Auth, requests: &[RaftRequest]) {
     for request in requests {
         apply(auth, request).unwrap_or_else(|error| panic!("{request:?}: {error}"));
     }
@@ -179,23 +128,23 @@ fn identity_of(auth: &Auth, user: &str) -> Identity {
     }
 }
 
+/// Returns a new auth store after applying `requests`.
+fn auth_after(requests: &[RaftRequest]) -> Auth {
+    let mut auth = Auth::default();
+    apply_all(&mut auth, requests);
+    auth
+}
+
 /// Returns an auth store with a `root` user and authentication enabled.
 fn enabled() -> Auth {
-    let mut auth = Auth::default();
-    apply_all(
-        &mut auth,
-        &[add_user("root"), grant_role("root", "root"), enable()],
-    );
-    auth
+    auth_after(&[add_user("root"), grant_role("root", "root"), enable()])
 }
 
 #[test]
 fn tokens_are_invalidated_by_user_changes_and_by_disabling_auth() {
     let mut auth = enabled();
-    apply_all(
-        &mut auth,
-        &[add_user("alice"), login("alice", "abcdefghijklmnop")],
-    );
+    let requests = [add_user("alice"), login("alice", "abcdefghijklmnop")];
+    apply_all(&mut auth, &requests);
     let assigned = TokenChange::Assigned {
         token: "abcdefghijklmnop.27".into(),
         user: "alice".into(),
@@ -224,17 +173,11 @@ fn login_without_random_part_registers_no_token() {
 #[test]
 fn login_fails_for_unknown_or_passwordless_user_or_disabled_auth() {
     let mut auth = Auth::default();
-    assert_eq!(
-        apply(&mut auth, &login("root", "x")),
-        Err(RequestError::AuthNotEnabled)
-    );
+    assert_eq!(apply(&mut auth, &login("root", "x")), Err(AuthNotEnabled));
     let mut auth = enabled();
     apply_all(&mut auth, &[add_user_without_password("machine")]);
     for name in ["machine", "nobody", ""] {
-        assert_eq!(
-            apply(&mut auth, &login(name, "x")),
-            Err(RequestError::AuthFailed)
-        );
+        assert_eq!(apply(&mut auth, &login(name, "x")), Err(AuthFailed));
     }
     assert_eq!(auth.take_token_changes(), []);
 }
@@ -260,9 +203,6 @@ fn snapshot_updates_views_but_not_rules_already_in_use() {
     auth.replace(other.export());
     auth.check();
     assert_eq!(view.rules().export(), other.export());
-    assert!(
-        before.user("root").is_some(),
-        "rules that are in use stay unchanged"
-    );
+    assert!(before.user("root").is_some());
     assert!(before.user("alice").is_none());
 }

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::auth::rules::Access;
+use crate::testing::requests::is_in_range;
 
 const USERS: [&str; 3] = ["alice", "bob", "root"];
 const ROLES: [&str; 3] = ["reader", "root", "writer"];
@@ -63,7 +64,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Step {
-    fn request(&self) -> pb::InternalRaftRequest {
+    fn request(&self) -> RaftRequest {
         match *self {
             Self::Enable => enable(),
             Self::Disable => disable(),
@@ -76,18 +77,18 @@ impl Step {
             Self::DeleteRole(role) => delete_role(role),
             Self::Grant(role, kind, key, end) => grant(role, kind, key, end),
             Self::Revoke(role, key, end) => revoke(role, key, end),
-            Self::Restart => empty(),
+            Self::Restart => RaftRequest::default(),
         }
     }
 }
 
 impl Model {
     fn roles_of(&mut self, user: &str) -> Result<&mut Vec<String>, RequestError> {
-        self.users.get_mut(user).ok_or(RequestError::UserNotFound)
+        self.users.get_mut(user).ok_or(UserNotFound)
     }
 
     fn grants_of(&mut self, role: &str) -> Result<&mut Vec<Grant>, RequestError> {
-        self.roles.get_mut(role).ok_or(RequestError::RoleNotFound)
+        self.roles.get_mut(role).ok_or(RoleNotFound)
     }
 
     fn apply(&mut self, step: &Step) -> Result<(), RequestError> {
@@ -102,33 +103,30 @@ impl Model {
         match *step {
             Step::Enable if self.enabled => return Ok(false),
             Step::Enable => {
-                let roles = self
-                    .users
-                    .get("root")
-                    .ok_or(RequestError::RootUserNotExist)?;
+                let roles = self.users.get("root").ok_or(RootUserNotExist)?;
                 if !roles.iter().any(|role| role == "root") {
-                    return Err(RequestError::RootRoleNotExist);
+                    return Err(RootRoleNotExist);
                 }
                 self.enabled = true;
                 return Ok(false);
             }
             Step::Disable => return Ok(std::mem::take(&mut self.enabled)),
             Step::AddUser(user) if self.users.contains_key(user) => {
-                return Err(RequestError::UserAlreadyExist);
+                return Err(UserAlreadyExist);
             }
             Step::AddUser(user) => drop(self.users.insert(user.into(), Vec::new())),
             Step::DeleteUser("root") | Step::DeleteRole("root") if self.enabled => {
-                return Err(RequestError::InvalidAuthMgmt);
+                return Err(InvalidAuthMgmt);
             }
             Step::DeleteUser(user) => {
-                self.users.remove(user).ok_or(RequestError::UserNotFound)?;
+                self.users.remove(user).ok_or(UserNotFound)?;
             }
             Step::Password(user) => drop(self.roles_of(user)?),
             Step::GrantRole(user, role) => {
                 let exists = role == "root" || self.roles.contains_key(role);
                 let roles = self.roles_of(user)?;
                 if !exists {
-                    return Err(RequestError::RoleNotFound);
+                    return Err(RoleNotFound);
                 }
                 if roles.iter().any(|existing| existing == role) {
                     return Ok(false);
@@ -136,26 +134,26 @@ impl Model {
                 roles.push(role.into());
             }
             Step::RevokeRole(user, role) if self.enabled && protected(user, role) => {
-                return Err(RequestError::InvalidAuthMgmt);
+                return Err(InvalidAuthMgmt);
             }
             Step::RevokeRole(user, role) => {
                 let roles = self.roles_of(user)?;
                 let at = roles.iter().position(|existing| existing == role);
-                roles.remove(at.ok_or(RequestError::RoleNotGranted)?);
+                roles.remove(at.ok_or(RoleNotGranted)?);
             }
             Step::AddRole(role) if self.roles.contains_key(role) => {
-                return Err(RequestError::RoleAlreadyExist);
+                return Err(RoleAlreadyExist);
             }
             Step::AddRole(role) => drop(self.roles.insert(role.into(), Vec::new())),
             Step::DeleteRole(role) => {
-                self.roles.remove(role).ok_or(RequestError::RoleNotFound)?;
+                self.roles.remove(role).ok_or(RoleNotFound)?;
                 for roles in self.users.values_mut() {
                     roles.retain(|existing| existing != role);
                 }
             }
             Step::Grant(role, kind, key, end) => {
                 if !end.is_empty() && end != b"\0" && end <= key {
-                    return Err(RequestError::InvalidAuthMgmt);
+                    return Err(InvalidAuthMgmt);
                 }
                 let grants = self.grants_of(role)?;
                 // The model ignores etcd's handling of several grants for one key, which has its
@@ -168,7 +166,7 @@ impl Model {
                 let before = grants.len();
                 grants.retain(|(_, existing, existing_end)| existing != key || existing_end != end);
                 if grants.len() == before {
-                    return Err(RequestError::PermissionNotGranted);
+                    return Err(PermissionNotGranted);
                 }
             }
             Step::Restart => return Ok(false),
@@ -184,20 +182,9 @@ impl Model {
         let Some(roles) = self.users.get(user) else {
             return false;
         };
-        let covers = |(kind, first, end): &Grant| {
-            fits(*kind)
-                && match &end[..] {
-                    b"" => key == first,
-                    b"\0" => key >= &first[..],
-                    _ => key >= &first[..] && key < &end[..],
-                }
-        };
-        roles.iter().any(|role| role == "root")
-            || roles
-                .iter()
-                .filter_map(|role| self.roles.get(role))
-                .flatten()
-                .any(covers)
+        let covers = |(kind, first, end): &Grant| fits(*kind) && is_in_range(key, first, end);
+        let grants = roles.iter().filter_map(|role| self.roles.get(role));
+        roles.iter().any(|role| role == "root") || grants.flatten().any(covers)
     }
 
     /// Returns whether `user` may access a whole range. It suffices to check the first key and

@@ -1,12 +1,11 @@
 //! Tests that permission checks allow the same requests and return the same errors as etcd.
 
-use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::*;
 use crate::auth::{permit, permit_admin, permit_lease, permit_read_txn, permit_watch};
 use crate::lease::Lessor;
+use crate::testing::requests::{compare_request, delete_request, op, put_request, txn_request};
 use crate::types::{LeaseId, Time};
 
 /// Returns an auth store in which alice may read [a, c) and [c, d) and write `k`, and a lessor with
@@ -32,41 +31,44 @@ fn fixture() -> (Auth, Lessor) {
     (auth, lessor)
 }
 
-fn check_as(user: &str, request: pb::InternalRaftRequest) -> Result<(), RequestError> {
+fn check_as(user: &str, request: RaftRequest) -> Result<(), RequestError> {
     let (auth, lessor) = fixture();
     permit(auth.rules(), &lessor, &identity_of(&auth, user), &request)
 }
 
 fn put(key: &str, lease: i64, prev_kv: bool) -> pb::PutRequest {
     pb::PutRequest {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        lease,
         prev_kv,
-        ..pb::PutRequest::default()
+        ..put_request(key, "", lease)
     }
 }
 
-fn put_request(put: pb::PutRequest) -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        put: Some(put),
-        ..empty()
+/// Returns the watch permission check for a user who may read only the given range.
+fn watch_check(
+    key: &[u8],
+    range_end: &[u8],
+) -> impl Fn(&str, &str) -> Result<(), RequestError> + use<> {
+    let mut auth = enabled();
+    let requests = [
+        add_user("alice"),
+        add_role("reader"),
+        grant("reader", Type::Read, key, range_end),
+        grant_role("alice", "reader"),
+    ];
+    apply_all(&mut auth, &requests);
+    move |key, range_end| {
+        let create = pb::WatchCreateRequest {
+            key: key.to_owned().into(),
+            range_end: range_end.to_owned().into(),
+            ..Default::default()
+        };
+        let anonymous = permit_watch(auth.rules(), &Identity::default(), &create);
+        assert_eq!(anonymous, Err(UserEmpty));
+        permit_watch(auth.rules(), &identity_of(&auth, "alice"), &create)
     }
 }
 
-fn txn_request(txn: pb::TxnRequest) -> pb::InternalRaftRequest {
-    pb::InternalRaftRequest {
-        txn: Some(txn),
-        ..empty()
-    }
-}
-
-fn operation(request: Request) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
-    }
-}
-
-const DENIED: Result<(), RequestError> = Err(RequestError::PermissionDenied);
+const DENIED: Result<(), RequestError> = Err(PermissionDenied);
 
 #[test]
 fn ranges_of_several_roles_are_merged() {
@@ -87,82 +89,51 @@ fn ranges_of_several_roles_are_merged() {
 
 #[test]
 fn watch_with_empty_key_starts_at_the_smallest_key() {
-    let mut auth = enabled();
-    let requests = [
-        add_user("alice"),
-        add_role("all"),
-        grant("all", Type::Read, b"\0", b"\0"),
-        grant_role("alice", "all"),
-    ];
-    apply_all(&mut auth, &requests);
-    let create = pb::WatchCreateRequest {
-        range_end: Bytes::from_static(b"\0"),
-        ..pb::WatchCreateRequest::default()
-    };
-    assert_eq!(
-        permit_watch(auth.rules(), &identity_of(&auth, "alice"), &create),
-        Ok(())
-    );
-    assert_eq!(
-        permit_watch(auth.rules(), &Identity::default(), &create),
-        Err(RequestError::UserEmpty)
-    );
+    assert_eq!(watch_check(b"\0", b"\0")("", "\0"), Ok(()));
 }
 
 #[test]
 fn single_key_permission_does_not_allow_range_watches() {
-    let mut auth = enabled();
-    let requests = [
-        add_user("alice"),
-        add_role("one"),
-        grant("one", Type::Read, b"k", b""),
-        grant_role("alice", "one"),
-    ];
-    apply_all(&mut auth, &requests);
-    let watches = |key: &'static [u8], range_end: &'static [u8]| {
-        let create = pb::WatchCreateRequest {
-            key: Bytes::from_static(key),
-            range_end: Bytes::from_static(range_end),
-            ..pb::WatchCreateRequest::default()
-        };
-        permit_watch(auth.rules(), &identity_of(&auth, "alice"), &create)
-    };
-    assert_eq!(watches(b"k", b""), Ok(()));
-    for range_end in [&b"\0"[..], b"k\0\0", b"l"] {
-        assert_eq!(watches(b"k", range_end), DENIED, "{range_end:?}");
+    let watch = watch_check(b"k", b"");
+    assert_eq!(watch("k", ""), Ok(()));
+    for range_end in ["\0", "k\0\0", "l"] {
+        assert_eq!(watch("k", range_end), DENIED, "{range_end:?}");
     }
-    assert_eq!(watches(b"", b"\0"), DENIED);
-    assert_eq!(watches(b"l", b""), DENIED);
+    assert_eq!(watch("", "\0"), DENIED);
+    assert_eq!(watch("l", ""), DENIED);
 }
 
 #[test]
 fn anonymous_unknown_and_stale_identities_get_distinct_errors() {
     let (auth, lessor) = fixture();
-    let request = put_request(put("k", 0, false));
+    let request = raft_request!(put: put("k", 0, false));
     let check = |identity: &Identity| permit(auth.rules(), &lessor, identity, &request);
-    assert_eq!(check(&Identity::default()), Err(RequestError::UserEmpty));
+    assert_eq!(check(&Identity::default()), Err(UserEmpty));
     let mut alice = identity_of(&auth, "alice");
     assert_eq!(check(&alice), Ok(()));
     alice.revision -= 1;
-    assert_eq!(check(&alice), Err(RequestError::AuthOldRevision));
+    assert_eq!(check(&alice), Err(AuthOldRevision));
     // A stale auth revision is rejected even for root, but the admin check uses only the name.
     let root = Identity {
         user: "root".into(),
         revision: 1,
     };
-    assert_eq!(check(&root), Err(RequestError::AuthOldRevision));
+    assert_eq!(check(&root), Err(AuthOldRevision));
     assert_eq!(permit_admin(auth.rules(), &root, &add_role("x")), Ok(()));
-    assert_eq!(check(&identity_of(&auth, "nobody")), DENIED);
+    assert_eq!(check(&identity_of(&auth, "unknown")), DENIED);
 }
 
 #[test]
 fn everything_is_permitted_while_auth_is_disabled() {
     let (mut auth, lessor) = fixture();
     apply_all(&mut auth, &[disable()]);
-    let nobody = Identity::default();
-    let request = put_request(put("x", 2, true));
-    assert_eq!(permit(auth.rules(), &lessor, &nobody, &request), Ok(()));
-    assert_eq!(permit_admin(auth.rules(), &nobody, &add_role("x")), Ok(()));
+    let anonymous = Identity::default();
+    let request = raft_request!(put: put("x", 2, true));
+    assert_eq!(permit(auth.rules(), &lessor, &anonymous, &request), Ok(()));
+    assert_eq!(
+        permit_admin(auth.rules(), &anonymous, &add_role("x")),
+        Ok(())
+    );
 }
 
 #[test]
@@ -171,35 +142,26 @@ fn administration_needs_root() {
     let request = add_role("x");
     let check = |identity: &Identity| permit_admin(auth.rules(), identity, &request);
     assert_eq!(check(&identity_of(&auth, "alice")), DENIED);
-    assert_eq!(
-        check(&identity_of(&auth, "nobody")),
-        Err(RequestError::UserNotFound)
-    );
-    assert_eq!(check(&Identity::default()), Err(RequestError::UserEmpty));
+    assert_eq!(check(&identity_of(&auth, "unknown")), Err(UserNotFound));
+    assert_eq!(check(&Identity::default()), Err(UserEmpty));
 }
 
 #[test]
 fn put_requires_read_for_prev_kv_and_write_for_all_lease_keys() {
-    assert_eq!(check_as("alice", put_request(put("k", 0, false))), Ok(()));
-    assert_eq!(check_as("alice", put_request(put("a", 0, false))), DENIED);
-    assert_eq!(check_as("alice", put_request(put("k", 0, true))), DENIED);
-    assert_eq!(check_as("alice", put_request(put("k", 1, false))), Ok(()));
-    assert_eq!(check_as("alice", put_request(put("k", 2, false))), DENIED);
-    assert_eq!(check_as("root", put_request(put("k", 2, true))), Ok(()));
+    let check = |user, put| check_as(user, raft_request!(put: put));
+    assert_eq!(check("alice", put("k", 0, false)), Ok(()));
+    assert_eq!(check("alice", put("a", 0, false)), DENIED);
+    assert_eq!(check("alice", put("k", 0, true)), DENIED);
+    assert_eq!(check("alice", put("k", 1, false)), Ok(()));
+    assert_eq!(check("alice", put("k", 2, false)), DENIED);
+    assert_eq!(check("root", put("k", 2, true)), Ok(()));
     // The permission check passes for a lease that does not exist.
-    assert_eq!(check_as("alice", put_request(put("k", 3, false))), Ok(()));
+    assert_eq!(check("alice", put("k", 3, false)), Ok(()));
 }
 
 #[test]
 fn delete_requires_write_and_also_read_for_prev_kv() {
-    let delete = |key: &'static str, prev_kv| pb::InternalRaftRequest {
-        delete_range: Some(pb::DeleteRangeRequest {
-            key: Bytes::from_static(key.as_bytes()),
-            prev_kv,
-            ..pb::DeleteRangeRequest::default()
-        }),
-        ..empty()
-    };
+    let delete = |key, prev_kv| raft_request!(delete_range: delete_request(key, "", prev_kv));
     assert_eq!(check_as("alice", delete("k", false)), Ok(()));
     assert_eq!(check_as("alice", delete("k", true)), DENIED);
     assert_eq!(check_as("alice", delete("a", false)), DENIED);
@@ -207,52 +169,24 @@ fn delete_requires_write_and_also_read_for_prev_kv() {
 
 #[test]
 fn both_branches_of_outer_and_nested_txns_are_checked() {
-    let good = || operation(Request::RequestPut(put("k", 0, false)));
-    let bad = || operation(Request::RequestPut(put("a", 0, false)));
-    let inner = |list: Vec<pb::RequestOp>| {
-        operation(Request::RequestTxn(pb::TxnRequest {
-            failure: list,
-            ..pb::TxnRequest::default()
-        }))
-    };
-    let lists = |success, failure| {
-        txn_request(pb::TxnRequest {
-            success,
-            failure,
-            ..pb::TxnRequest::default()
-        })
-    };
-    assert_eq!(
-        check_as("alice", lists(vec![good()], vec![inner(vec![good()])])),
-        Ok(())
-    );
-    assert_eq!(check_as("alice", lists(vec![bad()], vec![])), DENIED);
-    assert_eq!(check_as("alice", lists(vec![good()], vec![bad()])), DENIED);
-    assert_eq!(
-        check_as("alice", lists(vec![inner(vec![bad()])], vec![])),
-        DENIED
-    );
-    assert_eq!(
-        check_as(
-            "alice",
-            lists(vec![good()], vec![inner(vec![inner(vec![bad()])])])
-        ),
-        DENIED
-    );
-    let leased = operation(Request::RequestPut(put("k", 2, false)));
-    assert_eq!(check_as("alice", lists(vec![leased], vec![])), DENIED);
-    let compare = |key: &'static str| pb::Compare {
-        result: CompareResult::Equal as i32,
-        target: CompareTarget::Version as i32,
-        key: Bytes::from_static(key.as_bytes()),
-        ..pb::Compare::default()
-    };
+    let (good, bad) = (|| op::put("k", ""), || op::put("a", ""));
+    let inner = |operation| op::nested(vec![], vec![operation]);
+    let check =
+        |success, failure| check_as("alice", raft_request!(txn: txn_request(success, failure)));
+    assert_eq!(check(vec![good()], vec![inner(good())]), Ok(()));
+    assert_eq!(check(vec![bad()], vec![]), DENIED);
+    assert_eq!(check(vec![good()], vec![bad()]), DENIED);
+    assert_eq!(check(vec![inner(bad())], vec![]), DENIED);
+    assert_eq!(check(vec![good()], vec![inner(inner(bad()))]), DENIED);
+    let leased = op::of(Request::RequestPut(put("k", 2, false)));
+    assert_eq!(check(vec![leased], vec![]), DENIED);
+
     let (auth, _) = fixture();
-    let check_compare = |key| {
-        let txn = pb::TxnRequest {
-            compare: vec![compare(key)],
-            ..pb::TxnRequest::default()
-        };
+    let check_compare = |key: &'static str| {
+        let txn = compare_request(pb::Compare {
+            key: key.into(),
+            ..Default::default()
+        });
         permit_read_txn(auth.rules(), &identity_of(&auth, "alice"), &txn)
     };
     assert_eq!(check_compare("a"), Ok(()));
@@ -261,10 +195,7 @@ fn both_branches_of_outer_and_nested_txns_are_checked() {
 
 #[test]
 fn lease_operations_require_access_to_attached_keys() {
-    let revoke = |id| pb::InternalRaftRequest {
-        lease_revoke: Some(pb::LeaseRevokeRequest { id }),
-        ..empty()
-    };
+    let revoke = |id| raft_request!(lease_revoke: pb::LeaseRevokeRequest { id });
     assert_eq!(check_as("alice", revoke(1)), Ok(()));
     assert_eq!(check_as("alice", revoke(2)), DENIED);
     assert_eq!(check_as("alice", revoke(3)), Ok(()));
@@ -281,16 +212,9 @@ fn lease_operations_require_access_to_attached_keys() {
         lessor.revoke(LeaseId(id)).unwrap();
     }
     assert_eq!(check(&lessor, "alice", None, false), Ok(()));
-    assert_eq!(
-        permit_lease(
-            auth.rules(),
-            &fixture().1,
-            &Identity::default(),
-            None,
-            false
-        ),
-        Err(RequestError::UserEmpty)
-    );
+    let (lessor, anonymous) = (fixture().1, Identity::default());
+    let result = permit_lease(auth.rules(), &lessor, &anonymous, None, false);
+    assert_eq!(result, Err(UserEmpty));
 }
 
 #[test]
@@ -302,10 +226,7 @@ fn lease_expiration_runs_as_root() {
         user: header.username,
         revision: header.auth_revision,
     };
-    let revoke = pb::InternalRaftRequest {
-        lease_revoke: Some(pb::LeaseRevokeRequest { id: 2 }),
-        ..empty()
-    };
+    let revoke = raft_request!(lease_revoke: pb::LeaseRevokeRequest { id: 2 });
     assert_eq!(permit(auth.rules(), &lessor, &root, &revoke), Ok(()));
     assert_eq!(auth.internal_request_header(7, false).username, "");
     assert_eq!(
@@ -316,88 +237,46 @@ fn lease_expiration_runs_as_root() {
 
 #[test]
 fn users_can_get_themselves_and_their_roles() {
-    let user_get = |name: &str| pb::InternalRaftRequest {
-        auth_user_get: Some(pb::AuthUserGetRequest { name: name.into() }),
-        ..empty()
-    };
-    let role_get = |role: &str| pb::InternalRaftRequest {
-        auth_role_get: Some(pb::AuthRoleGetRequest { role: role.into() }),
-        ..empty()
-    };
+    let user_get =
+        |name: &str| raft_request!(auth_user_get: pb::AuthUserGetRequest { name: name.into() });
+    let role_get =
+        |role: &str| raft_request!(auth_role_get: pb::AuthRoleGetRequest { role: role.into() });
     assert_eq!(check_as("alice", user_get("alice")), Ok(()));
     assert_eq!(check_as("alice", user_get("root")), DENIED);
     assert_eq!(check_as("alice", role_get("reader")), Ok(()));
     assert_eq!(check_as("alice", role_get("root")), DENIED);
     assert_eq!(check_as("root", role_get("nothing")), Ok(()));
-    assert_eq!(
-        check_as("nobody", role_get("reader")),
-        Err(RequestError::UserNotFound)
-    );
+    assert_eq!(check_as("unknown", role_get("reader")), Err(UserNotFound));
 }
 
 /// etcd has had three bugs in which operations in nested transactions skipped permission checks.
 #[test]
 fn permissions_are_checked_at_every_nesting_depth() {
-    let nested = |request: Request, depth: usize| {
-        let mut innermost = operation(request);
-        for level in 0..depth {
-            let (success, failure) = if level % 2 == 0 {
-                (vec![innermost], vec![])
-            } else {
-                (vec![], vec![innermost])
-            };
-            innermost = operation(Request::RequestTxn(pb::TxnRequest {
-                success,
-                failure,
-                ..pb::TxnRequest::default()
-            }));
-        }
-        txn_request(pb::TxnRequest {
-            success: vec![innermost],
-            ..pb::TxnRequest::default()
-        })
+    let nested = |operation, depth| {
+        let wrap = |inner, level: usize| match level % 2 {
+            0 => op::nested(vec![inner], vec![]),
+            _ => op::nested(vec![], vec![inner]),
+        };
+        raft_request!(txn: txn_request(vec![(0..depth).fold(operation, wrap)], vec![]))
     };
-    let delete = |key: &'static str, prev_kv| {
-        Request::RequestDeleteRange(pb::DeleteRangeRequest {
-            key: key.into(),
-            prev_kv,
-            ..pb::DeleteRangeRequest::default()
-        })
-    };
-    let get = |key: &'static str| {
-        Request::RequestRange(pb::RangeRequest {
-            key: key.into(),
-            ..pb::RangeRequest::default()
-        })
-    };
+    let put = |key, lease, prev_kv| op::of(Request::RequestPut(put(key, lease, prev_kv)));
+    let delete_with_prev_kv = Request::RequestDeleteRange(delete_request("k", "", true));
     let cases = [
-        ("a put", Request::RequestPut(put("k", 0, false)), Ok(())),
-        (
-            "another's key",
-            Request::RequestPut(put("x", 0, false)),
-            DENIED,
-        ),
-        (
-            "its value before",
-            Request::RequestPut(put("k", 0, true)),
-            DENIED,
-        ),
-        (
-            "another's lease",
-            Request::RequestPut(put("k", 2, false)),
-            DENIED,
-        ),
-        ("a deletion", delete("k", false), Ok(())),
-        ("another's key to delete", delete("x", false), DENIED),
-        ("the values deleted", delete("k", true), DENIED),
-        ("a read", get("a"), Ok(())),
-        ("another's key to read", get("k"), DENIED),
+        ("put", put("k", 0, false), Ok(())),
+        ("put of a forbidden key", put("x", 0, false), DENIED),
+        ("put with prev_kv", put("k", 0, true), DENIED),
+        ("put with a forbidden lease", put("k", 2, false), DENIED),
+        ("delete", op::delete("k", ""), Ok(())),
+        ("delete of a forbidden key", op::delete("x", ""), DENIED),
+        ("delete with prev_kv", op::of(delete_with_prev_kv), DENIED),
+        ("get", op::get("a"), Ok(())),
+        ("get of a forbidden key", op::get("k"), DENIED),
     ];
     for depth in [0, 1, 2, 47, 127, 254] {
-        for (case, request, expected) in &cases {
-            let result = check_as("alice", nested(request.clone(), depth));
+        for (case, operation, expected) in &cases {
+            let result = check_as("alice", nested(operation.clone(), depth));
             assert_eq!(result, *expected, "{case} at depth {depth}");
-            assert_eq!(check_as("root", nested(request.clone(), depth)), Ok(()));
+            assert_eq!(check_as("root", nested(operation.clone(), depth)), Ok(()));
         }
     }
 }
