@@ -118,6 +118,7 @@ pub(super) fn content_end(bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::hex;
 
     #[test]
     fn length_words_match_etcd() {
@@ -130,9 +131,7 @@ mod tests {
             (16, "1000000000000000"),
             (43, "2b00000000000085"),
         ] {
-            let bytes = length_word(record_bytes).to_le_bytes();
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(hex, word);
+            assert_eq!(hex(&length_word(record_bytes).to_le_bytes()), word);
         }
     }
 

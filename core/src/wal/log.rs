@@ -265,20 +265,12 @@ mod tests {
     #[test]
     fn gap_and_decreasing_term_are_rejected() {
         let mut log = new_index();
-        assert_eq!(
-            log.add_entry(Index(2), Term(1), at(0)),
-            Err(Misplaced::Gap(Index(0)))
-        );
-        log.add_entry(Index(1), Term(3), at(0)).unwrap();
-        assert_eq!(
-            log.add_entry(Index(3), Term(3), at(8)),
-            Err(Misplaced::Gap(Index(1)))
-        );
-        assert_eq!(
-            log.add_entry(Index(2), Term(2), at(8)),
-            Err(Misplaced::TermGoesBack(Term(3)))
-        );
-        log.add_entry(Index(1), Term(2), at(8)).unwrap();
+        let mut add = |index, term, offset| log.add_entry(Index(index), Term(term), at(offset));
+        assert_eq!(add(2, 1, 0), Err(Misplaced::Gap(Index(0))));
+        add(1, 3, 0).unwrap();
+        assert_eq!(add(3, 3, 8), Err(Misplaced::Gap(Index(1))));
+        assert_eq!(add(2, 2, 8), Err(Misplaced::TermGoesBack(Term(3))));
+        add(1, 2, 8).unwrap();
         assert_eq!(log.range(), Some((Index(1), Index(1))));
     }
 

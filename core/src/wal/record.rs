@@ -19,6 +19,7 @@
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
+use prost::encoding::encode_varint;
 use quorate_proto::raftpb::{Entry, EntryType, HardState};
 use quorate_proto::walpb;
 
@@ -115,7 +116,7 @@ impl Encoder {
         self.checksum = crc32c::crc32c_append(self.checksum, payload);
         let start = self.begin_frame(kind);
         self.buffer.put_u8(0x1a);
-        put_varint(&mut self.buffer, (head.len() + payload.len()) as u64);
+        encode_varint((head.len() + payload.len()) as u64, &mut self.buffer);
         self.buffer.extend_from_slice(head);
         self.buffer.extend_from_slice(payload);
         self.end_frame(start);
@@ -126,9 +127,9 @@ impl Encoder {
         let start = self.buffer.len();
         self.buffer.put_u64_le(0);
         self.buffer.put_u8(0x08);
-        put_varint(&mut self.buffer, kind as u64);
+        encode_varint(kind as u64, &mut self.buffer);
         self.buffer.put_u8(0x10);
-        put_varint(&mut self.buffer, u64::from(self.checksum));
+        encode_varint(u64::from(self.checksum), &mut self.buffer);
         start
     }
 
@@ -175,21 +176,13 @@ impl FieldBuffer {
         let mut rest = &mut self.bytes[self.length..];
         let available = rest.len();
         rest.put_u8(tag);
-        put_varint(&mut rest, value);
+        encode_varint(value, &mut rest);
         self.length += available - rest.len();
     }
 
     fn bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
-}
-
-fn put_varint(buffer: &mut impl BufMut, mut value: u64) {
-    while value >= 0x80 {
-        buffer.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    buffer.put_u8(value as u8);
 }
 
 /// A decoded WAL record.
@@ -338,36 +331,19 @@ mod tests {
     use quorate_proto::raftpb::{ConfChange, ConfChangeType, ConfState};
 
     use super::super::frame::ParsedFrame;
+    use super::super::tests::decode_all;
     use super::*;
+    use crate::testing::hex;
     use crate::types::{Index, Term};
 
     const MEMBER: u64 = 0x8e9e_05c5_2164_694d;
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
 
     fn snapshot(index: u64, term: u64, voters: Vec<u64>) -> SnapshotRecord {
         SnapshotRecord {
             index: Index(index),
             term: Term(term),
-            conf_state: ConfState {
-                voters,
-                ..ConfState::default()
-            },
+            conf_state: ConfState::simple(voters, vec![]),
         }
-    }
-
-    /// Decodes all frames in `bytes`. The first must be a CRC record.
-    fn decode_all(bytes: &Bytes) -> Result<Vec<RecordBody>, Mismatch> {
-        let mut contents = Vec::new();
-        let (mut offset, mut checksum) = (0, None);
-        while let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) {
-            let (content, after) = decode(bytes.slice(record), checksum)?;
-            contents.push(content);
-            (offset, checksum) = (next, Some(after));
-        }
-        Ok(contents)
     }
 
     #[test]
@@ -498,20 +474,16 @@ mod tests {
         encoder.metadata(&metadata.encode_to_vec());
         encoder.snapshot(&snapshot(0, 0, vec![]));
         for term in 1..8 {
-            encoder.entry(&Entry {
-                r#type: None,
+            let empty = |r#type| Entry {
+                r#type,
                 term,
                 index: 2 * term,
                 data: None,
-            });
+            };
+            encoder.entry(&empty(None));
             encoder.entry(&Entry::normal(term, 2 * term + 1, Bytes::from_static(b"x")));
             // The empty entry that starts a term, as etcd 3.6 encodes it.
-            encoder.entry(&Entry {
-                r#type: Some(0),
-                term,
-                index: 2 * term,
-                data: None,
-            });
+            encoder.entry(&empty(Some(0)));
             encoder.hard_state(&HardState {
                 term,
                 vote: MEMBER,
@@ -520,11 +492,11 @@ mod tests {
             encoder.snapshot(&snapshot(term, term, vec![MEMBER]));
         }
         let good = encoder.frames().to_vec();
-        let contents = decode_all(&Bytes::from(good.clone())).unwrap();
+        let contents = decode_all(&good).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let Ok(read) = decode_all(&Bytes::from(bad)) else {
+            let Ok(read) = decode_all(&bad) else {
                 continue;
             };
             for (index, (read, content)) in read.iter().zip(&contents).enumerate() {

@@ -346,33 +346,14 @@ mod tests {
 
     #[test]
     fn range_parsing_matches_etcd() {
-        assert_eq!(
-            KeyRange::parse(b"", b""),
-            Some(KeyRange::Key(Bytes::from_static(&[0])))
-        );
-        assert_eq!(KeyRange::parse(b"a", b"a"), None);
-        assert_eq!(KeyRange::parse(b"b", b"a"), None);
-        assert_eq!(
-            KeyRange::parse(b"b", &[0]),
-            Some(KeyRange::Range(
-                Bytes::from_static(b"b"),
-                RangeEnd::Unbounded
-            ))
-        );
-        assert_eq!(
-            KeyRange::parse(b"", &[0]),
-            Some(KeyRange::Range(
-                Bytes::from_static(&[0]),
-                RangeEnd::Unbounded
-            ))
-        );
-        assert_eq!(
-            KeyRange::parse(&[0], &[0, 0]).map(|keys| keys.contains(&[0])),
-            Some(true)
-        );
-        assert_eq!(
-            KeyRange::parse(b"", &[1]).map(|keys| keys.contains(&[0, 9])),
-            Some(true)
-        );
+        let parse = KeyRange::parse;
+        let from = |key: &'static str| Some(KeyRange::Range(key.into(), RangeEnd::Unbounded));
+        assert_eq!(parse(b"", b""), Some(KeyRange::Key("\0".into())));
+        assert_eq!(parse(b"a", b"a"), None);
+        assert_eq!(parse(b"b", b"a"), None);
+        assert_eq!(parse(b"b", &[0]), from("b"));
+        assert_eq!(parse(b"", &[0]), from("\0"));
+        assert!(parse(&[0], &[0, 0]).unwrap().contains(&[0]));
+        assert!(parse(b"", &[1]).unwrap().contains(&[0, 9]));
     }
 }

@@ -54,6 +54,27 @@ fn check(bytes: &[u8]) -> Result<Pages, DatabaseError> {
     Database::open(Bytes::copy_from_slice(bytes))?.check()
 }
 
+#[track_caller]
+fn assert_fails<T: std::fmt::Debug>(result: Result<T, DatabaseError>, expected: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(expected), "{error}");
+}
+
+/// Writes `buckets`, and asserts that the file is valid, has no free pages and reads back equal.
+fn assert_round_trip(buckets: &Buckets) -> Vec<u8> {
+    let (bytes, written) = write(buckets);
+    let pairs = buckets.values().map(Pairs::len).sum::<usize>() as u64;
+    let used = written.bytes / 4096;
+    let pages = Pages {
+        used,
+        free: 0,
+        pairs,
+    };
+    assert_eq!((check(&bytes), written.pairs), (Ok(pages), pairs));
+    assert_eq!(&read(&bytes).unwrap(), buckets);
+    bytes
+}
+
 /// Runs the reader and the checker on possibly corrupt bytes, and returns whether the check passed.
 fn read_and_check(bytes: &[u8]) -> bool {
     let read = read(bytes).is_ok();
@@ -66,12 +87,8 @@ fn read_and_check(bytes: &[u8]) -> bool {
 }
 
 fn sample_bucket(count: usize, value_bytes: usize) -> Buckets {
-    let pairs = (0..count).map(|number| {
-        (
-            format!("key-{number:08}").into_bytes(),
-            vec![b'v'; value_bytes],
-        )
-    });
+    let key = |number| format!("key-{number:08}").into_bytes();
+    let pairs = (0..count).map(|number| (key(number), vec![b'v'; value_bytes]));
     Buckets::from([(b"bucket".to_vec(), pairs.collect())])
 }
 
@@ -103,22 +120,13 @@ fn minimal_file_is_reproduced_byte_for_byte() {
 
 #[test]
 fn file_without_buckets_is_valid() {
-    let (bytes, _) = write(&Buckets::new());
-    assert_eq!(read(&bytes).unwrap(), Buckets::new());
-    assert_eq!(
-        check(&bytes).unwrap(),
-        Pages {
-            used: 4,
-            free: 0,
-            pairs: 0
-        }
-    );
+    assert_eq!(assert_round_trip(&Buckets::new()).len(), 4 * PAGE_SIZE);
 }
 
 #[test]
 fn file_has_no_free_pages_and_leaves_are_90_percent_full() {
     let buckets = sample_bucket(20_000, 100);
-    let (bytes, written) = write(&buckets);
+    let bytes = assert_round_trip(&buckets);
     let content: usize = buckets
         .values()
         .flatten()
@@ -126,15 +134,6 @@ fn file_has_no_free_pages_and_leaves_are_90_percent_full() {
         .sum();
     let fill = content as f64 / bytes.len() as f64;
     assert!((0.84..0.90).contains(&fill), "filled to {fill}");
-    assert_eq!(
-        check(&bytes).unwrap(),
-        Pages {
-            used: written.bytes / 4096,
-            free: 0,
-            pairs: 20_000
-        }
-    );
-    assert_eq!(read(&bytes).unwrap(), buckets);
 }
 
 #[test]
@@ -147,9 +146,7 @@ fn items_with_overflow_pages_round_trip() {
         b"z".to_vec(),
         vec![3; 4096 * 5 - PAGE_HEADER_BYTES - ELEMENT_BYTES - 1],
     );
-    let (bytes, _) = write(&buckets);
-    assert_eq!(read(&bytes).unwrap(), buckets);
-    assert_eq!(check(&bytes).unwrap().free, 0);
+    assert_round_trip(&buckets);
 }
 
 #[test]
@@ -157,9 +154,7 @@ fn long_keys_make_deep_trees_without_single_children() {
     let pairs =
         (0..300_u16).map(|number| ([&number.to_be_bytes()[..], &[0; 3000]].concat(), vec![]));
     let buckets = Buckets::from([(b"deep".to_vec(), pairs.collect())]);
-    let (bytes, _) = write(&buckets);
-    assert_eq!(read(&bytes).unwrap(), buckets);
-    check(&bytes).unwrap();
+    let bytes = assert_round_trip(&buckets);
     for page in bytes.chunks(PAGE_SIZE) {
         let count = page::u16_at(page, 10);
         assert!(page::u16_at(page, 8) != FLAG_BRANCH || count >= 2 || page::u64_at(page, 0) == 0);
@@ -186,24 +181,9 @@ fn empty_key_is_rejected() {
 
 #[test]
 fn keys_over_the_bbolt_limit_round_trip() {
-    let mut writer = Writer::new(MemoryFile::default()).unwrap();
-    writer.bucket(b"bucket").unwrap();
-    let key = |length: usize| vec![length.ilog2() as u8; length];
     let lengths = [8, 5_000, KEY_BYTES_MAX, KEY_BYTES_MAX + 1, 1 << 17, 1 << 20];
-    for length in lengths {
-        writer.put(&key(length), b"value").unwrap();
-    }
-    let (file, _) = writer.finish().unwrap();
-    let database = Database::open(file.0.into()).unwrap();
-    database.check().unwrap();
-    let Some(Ok(Item::Bucket(bucket))) = database.root().items().unwrap().next() else {
-        panic!("expected a bucket");
-    };
-    let read = bucket.items().unwrap().map(|item| match item.unwrap() {
-        Item::Pair { key, .. } => key.to_vec(),
-        Item::Bucket(_) => panic!("unexpected nested bucket"),
-    });
-    assert!(read.eq(lengths.map(key)));
+    let pairs = lengths.map(|length| (vec![length.ilog2() as u8; length], b"value".to_vec()));
+    assert_round_trip(&Buckets::from([(b"bucket".to_vec(), pairs.into())]));
 }
 
 #[test]
@@ -288,18 +268,8 @@ fn branch_cycle_is_detected() {
     let branch = branch_page(&bytes);
     let id = (branch / PAGE_SIZE) as u64;
     bytes[branch + PAGE_HEADER_BYTES + 8..][..8].copy_from_slice(&id.to_le_bytes());
-    assert!(
-        read(&bytes)
-            .unwrap_err()
-            .to_string()
-            .contains("more than 40 levels deep")
-    );
-    assert!(
-        check(&bytes)
-            .unwrap_err()
-            .to_string()
-            .contains("used twice")
-    );
+    assert_fails(read(&bytes), "more than 40 levels deep");
+    assert_fails(check(&bytes), "used twice");
 }
 
 #[test]
@@ -310,17 +280,9 @@ fn shared_child_page_is_detected() {
         branch + PAGE_HEADER_BYTES + 8..branch + PAGE_HEADER_BYTES + 16,
         branch + PAGE_HEADER_BYTES + ELEMENT_BYTES + 8,
     );
-    let error = read(&bytes).unwrap_err().to_string();
-    assert!(
-        error.contains("bucket \"bucket\"") && error.contains("outside the key range"),
-        "{error}"
-    );
-    assert!(
-        check(&bytes)
-            .unwrap_err()
-            .to_string()
-            .contains("used twice")
-    );
+    assert_fails(read(&bytes), "bucket \"bucket\"");
+    assert_fails(read(&bytes), "outside the key range");
+    assert_fails(check(&bytes), "used twice");
 }
 
 #[test]
@@ -331,12 +293,7 @@ fn leaked_page_is_detected() {
         bytes[page + PAGE_HEADER_BYTES + 40] = 5;
     }
     fix_meta_checksums(&mut bytes);
-    assert!(
-        check(&bytes)
-            .unwrap_err()
-            .to_string()
-            .contains("neither reachable nor free")
-    );
+    assert_fails(check(&bytes), "neither reachable nor free");
 
     // The extra page is valid once the freelist contains it.
     bytes[2 * PAGE_SIZE + 10] = 1;
@@ -356,12 +313,7 @@ fn leaked_page_is_detected() {
     }
     fix_meta_checksums(&mut bytes);
     bytes[2 * PAGE_SIZE + PAGE_HEADER_BYTES] = 3;
-    assert!(
-        check(&bytes)
-            .unwrap_err()
-            .to_string()
-            .contains("used twice")
-    );
+    assert_fails(check(&bytes), "used twice");
 }
 
 #[test]
@@ -414,9 +366,7 @@ proptest! {
 
     #[test]
     fn arbitrary_buckets_round_trip(buckets in buckets()) {
-        let (bytes, written) = write(&buckets);
-        prop_assert_eq!(check(&bytes).unwrap(), Pages { used: written.bytes / 4096, free: 0, pairs: written.pairs });
-        prop_assert_eq!(&read(&bytes).unwrap(), &buckets);
+        let bytes = assert_round_trip(&buckets);
         prop_assert_eq!(write(&buckets).0, bytes);
     }
 

@@ -1,7 +1,6 @@
 //! Round-trip and validation tests for etcd's backend schema.
 
 use bytes::Bytes;
-use expect_test::expect;
 use proptest::prelude::*;
 use quorate_proto::authpb::{Permission, Role, User};
 use quorate_proto::etcdserverpb::AlarmMember;
@@ -15,11 +14,8 @@ use crate::mvcc::Row;
 const MINIMAL: &[u8] = include_bytes!("../../../tests/data/etcd-formats-min.db");
 
 fn database_bytes(contents: &Contents, rows: &[Row]) -> Bytes {
-    write_database(MemoryFile::default(), contents, rows.iter().cloned())
-        .unwrap()
-        .0
-        .0
-        .into()
+    let (file, _) = write_database(MemoryFile::default(), contents, rows.iter().cloned()).unwrap();
+    file.0.into()
 }
 
 fn reload(bytes: Bytes) -> Result<(Contents, Vec<Row>), DatabaseError> {
@@ -27,7 +23,16 @@ fn reload(bytes: Bytes) -> Result<(Contents, Vec<Row>), DatabaseError> {
     Ok((loaded.contents, loaded.rows.collect::<Result<_, _>>()?))
 }
 
+fn lease(id: i64, ttl: i64, remaining_ttl: i64) -> Lease {
+    Lease {
+        id,
+        ttl,
+        remaining_ttl,
+    }
+}
+
 fn full_contents() -> Contents {
+    let alarm = |member_id, alarm| AlarmMember { member_id, alarm };
     let permission = Permission {
         perm_type: 2,
         key: Bytes::from_static(b"a"),
@@ -40,28 +45,8 @@ fn full_contents() -> Contents {
         storage_version: Some(STORAGE_VERSION.to_owned()),
         scheduled_compact: Some(Revision(9)),
         finished_compact: Some(Revision(8)),
-        leases: vec![
-            Lease {
-                id: 5,
-                ttl: 60,
-                remaining_ttl: 0,
-            },
-            Lease {
-                id: -3,
-                ttl: 7,
-                remaining_ttl: 4,
-            },
-        ],
-        alarms: vec![
-            AlarmMember {
-                member_id: 1,
-                alarm: 1,
-            },
-            AlarmMember {
-                member_id: 1,
-                alarm: 2,
-            },
-        ],
+        leases: vec![lease(5, 60, 0), lease(-3, 7, 4)],
+        alarms: vec![alarm(1, 1), alarm(1, 2)],
         auth: AuthContents {
             enabled: Some(true),
             revision: 12,
@@ -117,64 +102,25 @@ fn some_rows() -> Vec<Row> {
 #[test]
 fn minimal_file_is_decoded_and_reproduced() {
     let (contents, rows) = reload(Bytes::from_static(MINIMAL)).unwrap();
-    expect![[r#"
-        Contents {
-            consistent_index: Index(
-                5,
-            ),
-            term: Term(
-                2,
-            ),
-            conf_state: ConfState {
-                voters: [
-                    10276657743932975437,
-                ],
-                learners: [],
-                voters_outgoing: [],
-                learners_next: [],
-                auto_leave: false,
-            },
-            storage_version: Some(
-                "3.7.0",
-            ),
-            scheduled_compact: None,
-            finished_compact: None,
-            leases: [],
-            alarms: [],
-            auth: AuthContents {
-                enabled: None,
-                revision: 1,
-                users: [],
-                roles: [],
-            },
-            cluster_version: Some(
-                "3.7.0",
-            ),
-            downgrade: Some(
-                Downgrade {
-                    target_version: "",
-                    enabled: false,
-                },
-            ),
-            members: [
-                MemberRecord {
-                    id: MemberId(
-                        10276657743932975437,
-                    ),
-                    peer_urls: [
-                        "http://localhost:2380",
-                    ],
-                    name: "default",
-                    client_urls: [
-                        "http://localhost:2379",
-                    ],
-                    is_learner: false,
-                },
-            ],
-            members_removed: [],
-        }
-    "#]]
-    .assert_debug_eq(&contents);
+    let id = 0x8e9e_05c5_2164_694d;
+    let expected = Contents {
+        consistent_index: Index(5),
+        term: Term(2),
+        conf_state: ConfState::simple(vec![id], vec![]),
+        storage_version: Some("3.7.0".to_owned()),
+        cluster_version: Some("3.7.0".to_owned()),
+        downgrade: Some(Downgrade::default()),
+        members: vec![MemberRecord {
+            id: MemberId(id),
+            peer_urls: vec!["http://localhost:2380".to_owned()],
+            name: "default".to_owned(),
+            client_urls: vec!["http://localhost:2379".to_owned()],
+            is_learner: false,
+        }],
+        ..Contents::default()
+    };
+    assert_eq!(contents, expected);
+    assert_eq!(contents.auth.revision, 1);
     let foo = Row {
         main: 2,
         sub: 0,
@@ -260,22 +206,16 @@ fn unsupported_versions_are_rejected_with_etcd_messages() {
             .err()
             .map(|error| error.to_string())
     };
-    let rejected = |message: &str| Some(message.to_owned());
-    for fine in ["3.5.0", "3.6.0", "3.7.0", "3.7.4-alpha.0"] {
-        assert_eq!(rejection(fine), None, "{fine}");
+    for supported in ["3.5.0", "3.6.0", "3.7.0", "3.7.4-alpha.0"] {
+        assert_eq!(rejection(supported), None, "{supported}");
     }
-    assert_eq!(
-        rejection("3.8.0"),
-        rejected("version \"3.8.0\" is not supported")
-    );
-    assert_eq!(
-        rejection("3.3.9"),
-        rejected("version \"3.4.0\" is not supported")
-    );
-    assert_eq!(
-        rejection("4.0.0"),
-        rejected("changing major storage version is not supported")
-    );
+    for (version, message) in [
+        ("3.8.0", "version \"3.8.0\" is not supported"),
+        ("3.3.9", "version \"3.4.0\" is not supported"),
+        ("4.0.0", "changing major storage version is not supported"),
+    ] {
+        assert_eq!(rejection(version).as_deref(), Some(message));
+    }
     for junk in ["", "3", "3.7", "3.7.x", "3.7.0.1", "v3.7.0"] {
         assert!(
             matches!(rejection(junk), Some(text) if text.contains("is not a version")),
@@ -294,24 +234,18 @@ fn single_pair_database(bucket: &str, key: &[u8], value: &[u8]) -> Bytes {
 
 #[test]
 fn invalid_records_are_rejected_with_their_bucket_name() {
-    let rejected = |bucket: &'static str, key: &[u8], value: &[u8]| match reload(
-        single_pair_database(bucket, key, value),
-    ) {
-        Err(DatabaseError::Record { bucket: found, .. }) => found == bucket,
-        _ => false,
+    let rejected = |bucket: &str, key: &[u8], value: &[u8]| {
+        let result = reload(single_pair_database(bucket, key, value));
+        matches!(result, Err(DatabaseError::Record { bucket: found, .. }) if found == bucket)
     };
-    assert!(rejected("key", b"short", b""));
-    assert!(rejected("key", b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0", b""));
-    assert!(rejected(
-        "key",
+    for key in [
+        &b"short"[..],
+        b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0",
         b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0x",
-        b""
-    ));
-    assert!(rejected(
-        "key",
         b"\xff\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0",
-        b""
-    ));
+    ] {
+        assert!(rejected("key", key, b""), "{key:?}");
+    }
     assert!(rejected("meta", b"consistent_index", b"1"));
     assert!(rejected("meta", b"confState", b"{"));
     assert!(rejected("meta", b"storageVersion", b"\xff"));
@@ -356,11 +290,9 @@ fn contents() -> impl Strategy<Value = Contents> {
     (any::<(u64, u64, Option<bool>, u64)>(), lists).prop_map(
         |(numbers, (leases, members, removed, users))| {
             let (index, term, enabled, revision) = numbers;
-            let leases = leases.into_iter().map(|(id, (ttl, left))| Lease {
-                id: id as i64,
-                ttl,
-                remaining_ttl: left,
-            });
+            let leases = leases
+                .into_iter()
+                .map(|(id, (ttl, left))| lease(id as i64, ttl, left));
             let users = users.into_iter().map(|(name, password)| User {
                 name: name.into(),
                 password: password.into(),

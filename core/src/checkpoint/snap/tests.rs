@@ -4,6 +4,7 @@ use expect_test::expect;
 use quorate_proto::raftpb::ConfState;
 
 use super::*;
+use crate::testing::hex;
 use crate::types::{Index, MemberId, Term};
 
 fn contents() -> Contents {
@@ -53,9 +54,7 @@ fn framing_matches_etcd() {
         Bytes::from_static(b"{}"),
     );
     let expected = "08f9d3c3bb0a12190a027b7d12130a0d08cdd2918bd2b881cf8e01280010051802".to_owned();
-    let bytes = frame(&snapshot);
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, expected);
+    assert_eq!(hex(&frame(&snapshot)), expected);
 }
 
 #[test]

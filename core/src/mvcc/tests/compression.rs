@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use super::{compact_fully, delete, put, range};
+use super::{compact_fully, delete, history, put, range};
 use crate::disk::Content;
-use crate::mvcc::{BackingFile, COMPRESSION_BACKLOG_BYTES_MAX, Row, Store};
+use crate::mvcc::{BackingFile, COMPRESSION_BACKLOG_BYTES_MAX, Store};
 use crate::types::Revision;
 
 const KEYS: usize = 20;
@@ -44,12 +44,8 @@ fn store_with_history() -> Store {
     store
 }
 
-fn rows(store: &Store) -> Vec<Row> {
-    store.view().history((0, 0), usize::MAX)
-}
-
 fn restored(store: &Store, source: &Arc<BackingFile>) -> Store {
-    let rows = rows(store).into_iter().map(Ok::<_, Infallible>);
+    let rows = history(store).into_iter().map(Ok::<_, Infallible>);
     let restored = Store::restore_from(source, rows, None, None);
     restored.unwrap().0
 }
@@ -65,7 +61,7 @@ fn is_file_backed(store: &Store, key: &[u8]) -> bool {
 }
 
 fn assert_version(store: &Store, version: usize) {
-    let mut request = range(b"\0", b"\0");
+    let mut request = range("\0", "\0");
     request.revision = (1 + KEYS * (version + 1)) as i64;
     let found = store.view().range(&request).unwrap().kvs;
     let found: Vec<_> = found.into_iter().map(|kv| kv.value).collect();
@@ -85,7 +81,7 @@ fn writer_delta_encodes_history_when_no_compressor_runs() {
 fn compression_frees_memory_and_preserves_rows_and_hash() {
     let store = store_with_history();
     let view = store.view();
-    let all = || (rows(&store), view.hash_kv(Revision(0)));
+    let all = || (history(&store), view.hash_kv(Revision(0)));
     let (before, expected) = (view.memory_bytes(), all());
     let mut compressor = view.compressor();
     while compressor.step() {}
@@ -126,7 +122,7 @@ fn restored_large_values_are_file_backed_until_compressed() {
     let release = move || _ = counted.fetch_add(1, Ordering::Relaxed);
     let source = BackingFile::new("file", Some(Content::new(Bytes::new(), release)));
     let restored = restored(&store, &source);
-    let all = |store: &Store| (rows(store), store.view().hash_kv(Revision(0)));
+    let all = |store: &Store| (history(store), store.view().hash_kv(Revision(0)));
     assert_eq!(Arc::strong_count(&source), 1 + KEYS * VERSIONS);
     assert_eq!(all(&restored), all(&store));
     compress_all(&restored);
@@ -147,11 +143,11 @@ fn get_disables_read_ahead_but_scans_do_not() {
         &store_with_history(),
         &BackingFile::new("file", Some(content)),
     );
-    assert_eq!(rows(&store).len(), KEYS * VERSIONS);
-    let mut all = store.view().list(&range(b"\0", b"\0")).unwrap();
+    assert_eq!(history(&store).len(), KEYS * VERSIONS);
+    let mut all = store.view().list(&range("\0", "\0")).unwrap();
     all.write(&mut Vec::new(), usize::MAX);
     assert_eq!(fetched.load(Ordering::Relaxed), 0);
-    let found = store.view().range(&range(b"00", b"")).unwrap();
+    let found = store.view().range(&range("00", "")).unwrap();
     assert_eq!(fetched.load(Ordering::Relaxed), found.kvs[0].value.len());
 }
 
@@ -171,7 +167,7 @@ fn backing_file_is_released_for_few_incompressible_or_moved_values() {
         assert!(is_file_backed(&restored, b"00"));
         compress_all(&restored);
         assert_eq!(Arc::strong_count(&source), 1);
-        let all = range(b"\0", b"\0");
+        let all = range("\0", "\0");
         assert_eq!(restored.view().range(&all), store.view().range(&all));
     }
 }

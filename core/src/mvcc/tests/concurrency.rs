@@ -36,10 +36,7 @@ fn read(view: &View, done: &AtomicBool) -> usize {
     let mut reads = 0;
     let mut last = 0;
     while !done.load(Ordering::Acquire) || reads == 0 {
-        let response = match view.range(&range(b"\0", b"\0")) {
-            Ok(response) => response,
-            Err(error) => panic!("reading the current revision: {error}"),
-        };
+        let response = view.range(&range("\0", "\0")).unwrap();
         let revision = response.header.as_ref().unwrap().revision;
         assert!(revision >= last, "the revision decreased");
         last = revision;
@@ -50,16 +47,16 @@ fn read(view: &View, done: &AtomicBool) -> usize {
                 "at {revision}"
             );
             let expected = (revision - 1).to_string();
-            assert!(
-                response
-                    .kvs
-                    .iter()
-                    .all(|kv| kv.mod_revision == revision && kv.value == expected.as_bytes())
-            );
+            for kv in &response.kvs {
+                assert_eq!(
+                    (kv.mod_revision, &kv.value[..]),
+                    (revision, expected.as_bytes())
+                );
+            }
             let count = view.range(&pb::RangeRequest {
                 count_only: true,
                 revision,
-                ..range(b"\0", b"\0")
+                ..range("\0", "\0")
             });
             assert!(
                 matches!(&count, Ok(count) if count.count == KEYS as i64)

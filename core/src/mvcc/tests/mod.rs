@@ -7,17 +7,11 @@ mod properties;
 mod unit;
 
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
 
-use super::Store;
+use super::{Row, Store};
+use crate::testing::requests::range_request as range;
 use crate::types::{LeaseId, Revision};
-
-fn range(key: &[u8], range_end: &[u8]) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_vec().into(),
-        range_end: range_end.to_vec().into(),
-        ..pb::RangeRequest::default()
-    }
-}
 
 fn put(store: &mut Store, key: &str, value: &str) -> Revision {
     let mut txn = store.begin();
@@ -31,15 +25,22 @@ fn delete(store: &mut Store, key: &str) -> Revision {
     txn.end()
 }
 
+/// Returns all rows of the store.
+fn history(store: &Store) -> Vec<Row> {
+    store.view().history((0, 0), usize::MAX)
+}
+
+/// Reads all keys at the current revision.
+fn read_all(store: &Store) -> pb::RangeResponse {
+    store.view().range(&range("\0", "\0")).unwrap()
+}
+
 fn compact_fully(store: &mut Store, revision: i64) {
     store.compact(Revision(revision)).unwrap();
     while !store.compact_step(1) {}
 }
 
 fn keys(response: &pb::RangeResponse) -> Vec<String> {
-    response
-        .kvs
-        .iter()
-        .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
-        .collect()
+    let key = |kv: &KeyValue| String::from_utf8_lossy(&kv.key).into_owned();
+    response.kvs.iter().map(key).collect()
 }

@@ -8,7 +8,8 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::error::RequestError;
-use crate::mvcc::{HashKv, Row};
+use crate::mvcc::{HashKv, Row, header};
+use crate::testing::requests::is_in_range;
 use crate::types::Revision;
 
 /// A row of the model; `kv` is `None` for a tombstone.
@@ -26,17 +27,12 @@ impl ModelRow {
             key: self.key.clone().into(),
             ..KeyValue::default()
         };
-        let key_value = self
-            .kv
-            .as_ref()
-            .unwrap_or(&tombstone)
-            .encode_to_vec()
-            .into();
+        let kv = self.kv.as_ref().unwrap_or(&tombstone);
         Row {
             main: self.main,
             sub: self.sub,
             tombstone: self.kv.is_none(),
-            key_value,
+            key_value: kv.encode_to_vec().into(),
         }
     }
 }
@@ -102,7 +98,7 @@ impl Model {
         let deleted: Vec<Vec<u8>> = self
             .at(main)
             .into_keys()
-            .filter(|other| within(other, key, range_end))
+            .filter(|other| is_in_range(other, key, range_end))
             .collect();
         for key in &deleted {
             self.rows.push(ModelRow {
@@ -147,11 +143,8 @@ impl Model {
     }
 
     pub(super) fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
-        if let Some(cached) = self
-            .hashes
-            .iter()
-            .find(|hash| hash.hash_revision.0 == revision)
-        {
+        let mut hashes = self.hashes.iter();
+        if let Some(cached) = hashes.find(|hash| hash.hash_revision.0 == revision) {
             return Ok(*cached);
         }
         if revision > 0 && revision < self.compacted {
@@ -225,36 +218,27 @@ impl Model {
         }
         let keys = self.at(revision).into_values();
         let mut kvs: Vec<KeyValue> = keys
-            .filter(|kv| within(&kv.key, &request.key, &request.range_end))
+            .filter(|kv| is_in_range(&kv.key, &request.key, &request.range_end))
             .collect();
         let mut response = pb::RangeResponse {
+            header: Some(header(self.revision)),
             count: kvs.len() as i64,
             ..pb::RangeResponse::default()
         };
-        response.header = Some(pb::ResponseHeader {
-            revision: self.revision,
-            ..pb::ResponseHeader::default()
-        });
+
         if request.count_only {
             return Ok(response);
         }
-        let limit = if request.limit > 0 {
-            request.limit as usize
-        } else {
-            usize::MAX
-        };
-        kvs.retain(|kv| {
-            request.max_mod_revision == 0 || kv.mod_revision <= request.max_mod_revision
-        });
-        kvs.retain(|kv| {
-            request.min_mod_revision == 0 || kv.mod_revision >= request.min_mod_revision
-        });
-        kvs.retain(|kv| {
-            request.max_create_revision == 0 || kv.create_revision <= request.max_create_revision
-        });
-        kvs.retain(|kv| {
-            request.min_create_revision == 0 || kv.create_revision >= request.min_create_revision
-        });
+        let limit = usize::try_from(request.limit)
+            .ok()
+            .filter(|it| *it > 0)
+            .unwrap_or(usize::MAX);
+        let at_least = |revision, min| min == 0 || revision >= min;
+        let at_most = |revision, max| max == 0 || revision <= max;
+        kvs.retain(|kv| at_most(kv.mod_revision, request.max_mod_revision));
+        kvs.retain(|kv| at_least(kv.mod_revision, request.min_mod_revision));
+        kvs.retain(|kv| at_most(kv.create_revision, request.max_create_revision));
+        kvs.retain(|kv| at_least(kv.create_revision, request.min_create_revision));
         let numeric_field = |kv: &KeyValue| match request.sort_target() {
             SortTarget::Version => kv.version,
             SortTarget::Create => kv.create_revision,
@@ -288,14 +272,5 @@ impl Model {
         }
         response.kvs = kvs;
         Ok(response)
-    }
-}
-
-/// Returns whether `other` is in the range that `key` and `range_end` select in etcd's API.
-fn within(other: &[u8], key: &[u8], range_end: &[u8]) -> bool {
-    match range_end {
-        [] => other == key,
-        [0] => other >= key,
-        end => key <= other && other < end,
     }
 }

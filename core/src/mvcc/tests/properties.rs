@@ -6,7 +6,8 @@ use proptest::prelude::*;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 
-use super::model::Model;
+use super::history;
+use super::model::{Model, ModelRow};
 use crate::mvcc::{BackingFile, Compressor, Listing, Pin, Row, Store};
 use crate::types::{LeaseId, Revision};
 
@@ -168,17 +169,11 @@ impl Harness {
                     ..request.clone()
                 };
                 // The store and the model both sort stably, so even ties have the same order.
-                let (actual, expected) = (
-                    self.store.view().range(&request),
-                    self.model.range(&request),
-                );
-                assert_eq!(actual, expected, "{request:?}");
+                let expected = self.model.range(&request);
+                assert_eq!(self.store.view().range(&request), expected, "{request:?}");
                 if let (Ok(listing), Ok(expected)) = (self.store.view().list(&request), expected) {
-                    assert_eq!(
-                        encode_incrementally(listing),
-                        expected.encode_to_vec(),
-                        "{request:?}"
-                    );
+                    let encoded = encode_incrementally(listing);
+                    assert_eq!(encoded, expected.encode_to_vec(), "{request:?}");
                 }
             }
             Step::Hash(back) => {
@@ -186,20 +181,14 @@ impl Harness {
                 let pending = self.store.is_compacting();
                 let expected = self.model.hash_kv(revision);
                 // The store caches a compaction's hash only once the compaction has finished.
-                if !pending {
-                    assert_eq!(
-                        self.store.view().hash_kv(Revision(revision)),
-                        expected,
-                        "hash at {revision}"
-                    );
-                } else if let Ok(expected) = expected
-                    && expected.compact_revision == self.store.compact_revision()
+                let compacted = self.store.compact_revision();
+                if !pending
+                    || expected
+                        .as_ref()
+                        .is_ok_and(|it| it.compact_revision == compacted)
                 {
-                    assert_eq!(
-                        self.store.view().hash_kv(Revision(revision)),
-                        Ok(expected),
-                        "hash at {revision}"
-                    );
+                    let actual = self.store.view().hash_kv(Revision(revision));
+                    assert_eq!(actual, expected, "hash at {revision}");
                 }
             }
             Step::Compress(compressor, chunks) => {
@@ -243,15 +232,13 @@ impl Harness {
                         self.model.delete_range(main, &mut sub, key, range_end)
                     );
                     assert_eq!(deleted.len() as i64, count);
-                    assert!(
-                        deleted
-                            .iter()
-                            .all(|(key, lease)| before[key].lease == *lease)
-                    );
+                    for (key, lease) in &deleted {
+                        assert_eq!(before[key].lease, *lease);
+                    }
                     assert!(deleted.is_sorted());
                 }
             }
-            let visible = txn.range(&super::range(b"\0", b"\0")).unwrap().kvs;
+            let visible = txn.range(&super::range("\0", "\0")).unwrap().kvs;
             assert_eq!(
                 visible,
                 self.model.at(main).into_values().collect::<Vec<_>>(),
@@ -265,27 +252,14 @@ impl Harness {
     fn restore(&mut self) {
         self.pin = None;
         let pin = self.store.view().pin();
-        let rows = all_rows(&pin);
-        let (scheduled, finished) = (pin.scheduled, pin.finished);
+        let rows = all_rows(&pin).into_iter().map(Ok::<_, Infallible>);
+        let (store, attached) = Store::restore(rows, pin.scheduled, pin.finished).unwrap();
         drop(pin);
-        let (store, attached) = Store::restore(
-            rows.into_iter().map(Ok::<_, Infallible>),
-            scheduled,
-            finished,
-        )
-        .unwrap();
         self.store.replace(store);
         self.model.hashes.clear();
-        let expected = self
-            .model
-            .at(self.model.revision)
-            .into_iter()
-            .filter(|(_, kv)| kv.lease != 0);
-        let expected: Vec<_> = expected.map(|(key, kv)| (LeaseId(kv.lease), key)).collect();
-        let attached: Vec<_> = attached
-            .into_iter()
-            .map(|(lease, key)| (lease, key.to_vec()))
-            .collect();
+        let live = self.model.at(self.model.revision).into_values();
+        let leased = live.filter(|kv| kv.lease != 0);
+        let expected: Vec<_> = leased.map(|kv| (LeaseId(kv.lease), kv.key)).collect();
         assert_eq!(attached, expected);
     }
 
@@ -300,27 +274,17 @@ impl Harness {
         self.check_pin();
         assert_eq!(self.store.revision().0, self.model.revision);
         assert_eq!(self.store.compact_revision().0, self.model.compacted);
-        let rows: Vec<Row> = self
-            .model
-            .rows
-            .iter()
-            .map(super::model::ModelRow::to_row)
-            .collect();
+        let rows: Vec<Row> = self.model.rows.iter().map(ModelRow::to_row).collect();
         if !self.store.is_compacting() {
-            assert_eq!(self.store.view().history((0, 0), usize::MAX), rows);
+            assert_eq!(history(&self.store), rows);
             assert_eq!(
                 self.store.scheduled_compaction(),
                 self.store.finished_compaction()
             );
         }
-        let above = self
-            .store
-            .view()
-            .history((self.model.compacted + 1, 0), usize::MAX);
-        let expected = rows
-            .into_iter()
-            .filter(|row| row.main > self.model.compacted)
-            .collect::<Vec<_>>();
+        let first = self.model.compacted + 1;
+        let above = self.store.view().history((first, 0), usize::MAX);
+        let expected: Vec<_> = rows.into_iter().filter(|row| row.main >= first).collect();
         assert_eq!(above, expected, "all rows above the compact revision exist");
     }
 }
@@ -353,7 +317,7 @@ proptest! {
         while !harness.store.compact_step(3) {}
         harness.check();
         for revision in 1..=harness.model.revision {
-            let request = pb::RangeRequest { revision, ..super::range(b"\0", b"\0") };
+            let request = pb::RangeRequest { revision, ..super::range("\0", "\0") };
             prop_assert_eq!(harness.store.view().range(&request), harness.model.range(&request));
         }
     }

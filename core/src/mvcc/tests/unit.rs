@@ -4,18 +4,15 @@ use std::convert::Infallible;
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::{compact_fully, delete, keys, put, range};
+use super::{compact_fully, delete, history, keys, put, range, read_all};
 use crate::error::RequestError;
 use crate::mvcc::{RestoreError, Row, Store};
+use crate::testing::requests::{op, txn_request};
 use crate::types::{LeaseId, Revision};
 
 fn rows(store: &Store) -> Vec<(i64, i64, bool)> {
-    store
-        .view()
-        .history((0, 0), usize::MAX)
-        .iter()
-        .map(|row| (row.main, row.sub, row.tombstone))
-        .collect()
+    let position = |row: &Row| (row.main, row.sub, row.tombstone);
+    history(store).iter().map(position).collect()
 }
 
 fn restored(rows: Vec<Row>, scheduled: Option<i64>, finished: Option<i64>) -> Store {
@@ -51,68 +48,36 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     delete(&mut store, "b");
     put(&mut store, "c", "1");
     delete(&mut store, "a");
-    let check = |store: &Store, expected: &[(i64, u32, i64)]| {
-        for (revision, hash, compact_revision) in expected {
-            let actual = store.view().hash_kv(Revision(*revision)).unwrap();
-            assert_eq!(
-                (actual.hash, actual.compact_revision.0),
-                (*hash, *compact_revision),
-                "at {revision}"
-            );
-        }
-    };
-    check(
-        &store,
-        &[
-            (0, 2_325_219_536, -1),
-            (4, 3_086_679_940, -1),
-            (5, 1_416_966_122, -1),
-        ],
-    );
-    compact_fully(&mut store, 5);
-    check(
-        &store,
-        &[
-            (0, 2_610_168_427, 5),
-            (5, 1_416_966_122, -1),
-            (6, 709_067_906, 5),
-        ],
-    );
-    compact_fully(&mut store, 7);
-    check(
-        &store,
-        &[
-            (0, 4_012_545_367, 7),
-            (5, 1_416_966_122, -1),
-            (7, 2_610_168_427, 5),
-        ],
-    );
-    assert_eq!(
-        store.view().hash_kv(Revision(6)),
-        Err(RequestError::Compacted)
-    );
-    delete(&mut store, "c");
-    check(&store, &[(0, 2_025_187_693, 7), (8, 2_025_187_693, 7)]);
-    compact_fully(&mut store, 8);
-    check(&store, &[(0, 1_084_519_789, 8), (8, 1_841_068_352, 7)]);
     let view = store.view();
+    // Returns the hash at `revision` and the compact revision that it is based on.
+    let hash = |revision| {
+        let result = view.hash_kv(Revision(revision)).unwrap();
+        (result.hash, result.compact_revision.0)
+    };
+    assert_eq!(hash(0), (2_325_219_536, -1));
+    assert_eq!(hash(4), (3_086_679_940, -1));
+    assert_eq!(hash(5), (1_416_966_122, -1));
+    compact_fully(&mut store, 5);
+    assert_eq!(hash(0), (2_610_168_427, 5));
+    assert_eq!(hash(5), (1_416_966_122, -1));
+    assert_eq!(hash(6), (709_067_906, 5));
+    compact_fully(&mut store, 7);
+    assert_eq!(hash(0), (4_012_545_367, 7));
+    assert_eq!(hash(5), (1_416_966_122, -1));
+    assert_eq!(hash(7), (2_610_168_427, 5));
+    assert_eq!(view.hash_kv(Revision(6)), Err(RequestError::Compacted));
+    delete(&mut store, "c");
+    assert_eq!([hash(0), hash(8)], [(2_025_187_693, 7); 2]);
+    compact_fully(&mut store, 8);
+    assert_eq!([hash(0), hash(8)], [(1_084_519_789, 8), (1_841_068_352, 7)]);
+
     let kept = view.compaction_hashes().into_iter();
     let kept: Vec<_> = kept.map(|hash| hash.hash_revision.0).collect();
-    assert_eq!(
-        kept,
-        [5, 7],
-        "the hash of a compaction that left no key is omitted"
-    );
-    assert!(
-        !view.is_hash_comparable_at(Revision(8)),
-        "no key exists at revision 8"
-    );
-    assert!(
-        !view.is_hash_comparable_at(Revision(7)),
-        "revision 7 is compacted"
-    );
+    assert_eq!(kept, [5, 7], "a compaction that left no key is omitted");
+    assert!(!view.is_hash_comparable_at(Revision(8)), "no key exists");
+    assert!(!view.is_hash_comparable_at(Revision(7)), "compacted");
     put(&mut store, "d", "x");
-    check(&store, &[(0, 2_303_155_821, 8)]);
+    assert_eq!(hash(0), (2_303_155_821, 8));
     assert!(store.view().is_hash_comparable_at(Revision(9)));
 }
 
@@ -159,10 +124,7 @@ fn sub_revisions_count_changes_in_order() {
             (2, 4, false)
         ]
     );
-    assert_eq!(
-        keys(&store.view().range(&range(b"\0", b"\0")).unwrap()),
-        ["a"]
-    );
+    assert_eq!(keys(&read_all(&store)), ["a"]);
 }
 
 #[test]
@@ -209,7 +171,7 @@ fn reads_at_the_compact_revision_work_and_below_it_do_not() {
     let at = |revision| {
         store.view().range(&pb::RangeRequest {
             revision,
-            ..range(b"k", b"")
+            ..range("k", "")
         })
     };
     assert_eq!(at(2), Err(RequestError::Compacted));
@@ -230,7 +192,7 @@ fn unfinished_compaction_resumes_without_a_hash() {
     let mut store = Store::new();
     put(&mut store, "k", "1");
     put(&mut store, "k", "2");
-    let rows = store.view().history((0, 0), usize::MAX);
+    let rows = history(&store);
     let mut store = restored(rows, Some(3), None);
     assert!(store.is_compacting());
     assert_eq!(store.compact_revision(), Revision(3));
@@ -246,7 +208,7 @@ fn lone_tombstone_is_restored_into_the_index() {
     put(&mut store, "k", "1");
     delete(&mut store, "k");
     compact_fully(&mut store, 3);
-    let mut store = restored(store.view().history((0, 0), usize::MAX), Some(3), Some(3));
+    let mut store = restored(history(&store), Some(3), Some(3));
     assert_eq!(rows(&store), [(3, 0, true)]);
     assert_eq!(store.get(b"k"), None);
     put(&mut store, "other", "");
@@ -262,7 +224,7 @@ fn lone_tombstone_is_restored_into_the_index() {
 fn revision_bump_row_is_restored_but_invisible() {
     let mut store = Store::new();
     put(&mut store, "k", "1");
-    let mut rows = store.view().history((0, 0), usize::MAX);
+    let mut rows = history(&store);
     rows.push(Row {
         main: 1_000,
         sub: 0,
@@ -272,7 +234,7 @@ fn revision_bump_row_is_restored_but_invisible() {
     let mut store = restored(rows, Some(1_000), None);
     assert_eq!(store.revision(), Revision(1_000));
     while !store.compact_step(10) {}
-    let all = store.view().range(&range(b"\0", b"\0")).unwrap();
+    let all = read_all(&store);
     assert_eq!((keys(&all), all.count), (vec!["k".to_owned()], 1));
     assert_eq!(put(&mut store, "k", "2"), Revision(1_001));
 }
@@ -287,15 +249,11 @@ fn restore_rejects_corrupt_or_unordered_rows() {
             key_value: bytes::Bytes::from_static(key_value),
         })
     };
-    let damaged = Store::restore([row(2, b"\x0a\x09k")].into_iter(), None, None).map(|_| ());
-    assert_eq!(damaged, Err(RestoreError::Damaged { main: 2, sub: 0 }));
-    let twice = Store::restore(
-        [row(2, b"\x0a\x01k"), row(2, b"\x0a\x01k")].into_iter(),
-        None,
-        None,
-    )
-    .map(|_| ());
-    assert_eq!(twice, Err(RestoreError::Disordered { main: 2, sub: 0 }));
+    let error = |rows: Vec<_>| Store::restore(rows.into_iter(), None, None).unwrap_err();
+    let damaged = error(vec![row(2, b"\x0a\x09k")]);
+    assert_eq!(damaged, RestoreError::Damaged { main: 2, sub: 0 });
+    let twice = error(vec![row(2, b"\x0a\x01k"), row(2, b"\x0a\x01k")]);
+    assert_eq!(twice, RestoreError::Disordered { main: 2, sub: 0 });
 }
 
 #[test]
@@ -307,26 +265,21 @@ fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
     txn.end();
     let request = pb::RangeRequest {
         keys_only: true,
-        ..range(b"a", b"z")
+        ..range("a", "z")
     };
     let plain = store.view().range(&request).unwrap().kvs;
-    assert!(
-        plain
-            .iter()
-            .all(|kv| kv.lease == 0 && kv.value.is_empty() && kv.version == 1)
-    );
+    for kv in plain {
+        assert_eq!((kv.lease, kv.value.len(), kv.version), (0, 0, 1));
+    }
     let by_value = pb::RangeRequest {
         sort_target: 4,
         ..request
     };
     let sorted = store.view().range(&by_value).unwrap();
     assert_eq!(keys(&sorted), ["b", "a"]);
-    assert!(
-        sorted
-            .kvs
-            .iter()
-            .all(|kv| kv.lease == 7 && kv.value.is_empty())
-    );
+    for kv in sorted.kvs {
+        assert_eq!((kv.lease, kv.value.len()), (7, 0));
+    }
 }
 
 #[test]
@@ -338,7 +291,7 @@ fn limit_applies_after_sorting_when_sort_order_is_none() {
     let request = pb::RangeRequest {
         limit: 1,
         sort_target: 4,
-        ..range(b"a", b"z")
+        ..range("a", "z")
     };
     let unordered = store.view().range(&request).unwrap();
     assert_eq!(
@@ -363,7 +316,7 @@ fn existing_views_see_a_replaced_store() {
     put(&mut other, "new", "2");
     store.replace(other);
     assert_eq!(view.revision(), Revision(3));
-    assert_eq!(keys(&view.range(&range(b"\0", b"\0")).unwrap()), ["new"]);
+    assert_eq!(keys(&view.range(&range("\0", "\0")).unwrap()), ["new"]);
     assert_eq!(
         pin.history((0, 0), 10),
         None,
@@ -386,35 +339,21 @@ fn compaction_frees_memory_and_moves_survivors() {
     let size = store.size_bytes();
     compact_fully(&mut store, 2001);
     store.check();
-    assert!(
-        store.view().memory_bytes() * 8 < before,
-        "{} of {before}",
-        store.view().memory_bytes()
-    );
+    let after = store.view().memory_bytes();
+    assert!(after * 8 < before, "{after} of {before}");
     assert!(store.size_bytes() < size);
-    let all = store.view().range(&range(b"\0", b"\0")).unwrap();
+    let all = read_all(&store);
     assert_eq!(all.kvs.len(), 40);
-    assert!(
-        all.kvs
-            .iter()
-            .all(|kv| kv.version == 50 && kv.value.ends_with(b"49"))
-    );
+    for kv in all.kvs {
+        assert!(kv.version == 50 && kv.value.ends_with(b"49"), "{kv:?}");
+    }
 }
 
 #[test]
 fn read_only_txn_reads_one_revision_and_rejects_negative_revisions() {
     let mut store = Store::new();
     put(&mut store, "k", "v");
-    let op = |request| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestRange(request)),
-    };
-    let txn = |revision| pb::TxnRequest {
-        success: vec![op(pb::RangeRequest {
-            revision,
-            ..range(b"k", b"")
-        })],
-        ..pb::TxnRequest::default()
-    };
+    let txn = |revision| txn_request(vec![op::get_at("k", revision)], vec![]);
     let response = store.view().read_txn(&txn(0)).unwrap();
     assert!(response.succeeded && response.responses.len() == 1);
     assert_eq!(response.header.unwrap().revision, 2);
@@ -436,10 +375,7 @@ fn compaction_reports_being_blocked_by_a_pin() {
     store.compact(Revision(5)).unwrap();
     assert!(!store.is_compaction_blocked());
     assert!(!store.compact_step(10));
-    assert!(
-        store.is_compaction_blocked(),
-        "the pin blocks the compaction"
-    );
+    assert!(store.is_compaction_blocked());
     drop(pin);
     while !store.compact_step(10) {}
     assert!(!store.is_compaction_blocked());
@@ -461,9 +397,8 @@ fn a_restored_store_finds_keys_of_every_length() {
         }
     }
     delete(&mut store, "key07");
-    let restored = restored(store.view().history((0, 0), usize::MAX), None, None);
+    let restored = restored(history(&store), None, None);
     restored.check();
-    let all = |store: &Store| store.view().range(&range(b"\0", b"\0")).unwrap();
-    assert_eq!(all(&restored).kvs.len(), 4 * 31 - 1);
-    assert_eq!(all(&restored), all(&store));
+    assert_eq!(read_all(&restored).kvs.len(), 4 * 31 - 1);
+    assert_eq!(read_all(&restored), read_all(&store));
 }

@@ -116,12 +116,8 @@ impl Model {
     /// resets the model to that state.
     fn check_recovery(&mut self, observed: &LogState) {
         let found = self.history.iter().rposition(|past| past == observed);
-        let found = found.unwrap_or_else(|| {
-            panic!(
-                "the recovered state never existed: {observed:?}\nhistory: {:#?}",
-                self.history
-            )
-        });
+        let history = &self.history;
+        let found = found.unwrap_or_else(|| panic!("{observed:?} is not in {history:#?}"));
         assert!(
             found + 1 >= self.synced || self.history[self.synced - 1] == *observed,
             "synced records were lost: recovered {} of {}",
@@ -254,10 +250,8 @@ impl Harness {
                 self.term += u64::from(first <= self.model.last());
                 let entries = self.entries(first, sizes, *zeros);
                 let last = first + sizes.len() as u64 - 1;
-                self.append(&write(
-                    entries,
-                    commits.then_some(state(self.term, last - 1).max_commit(commit)),
-                ))?;
+                let hard_state = commits.then_some(state(self.term, commit.max(last - 1)));
+                self.append(&write(entries, hard_state))?;
             }
             Step::Checkpoint if commit > self.model.snapshots.last().copied().unwrap_or(0) => {
                 let term = self
@@ -265,10 +259,7 @@ impl Harness {
                     .entries
                     .get(&commit)
                     .map_or(self.term, |(term, _)| *term);
-                self.append(&Write {
-                    snapshot: Some(snapshot(commit, term)),
-                    ..write(vec![], None)
-                })?;
+                self.append(&snapshot_write(commit, term))?;
             }
             Step::Checkpoint => {}
             Step::Install { ahead, entries } => {
@@ -324,19 +315,6 @@ impl Harness {
         assert_eq!(again.repair, None);
         self.wal = recovered.wal;
         self.term = self.term.max(self.model.hard_state.term) + 1;
-    }
-}
-
-trait MaxCommit {
-    fn max_commit(self, commit: u64) -> Self;
-}
-
-impl MaxCommit for HardState {
-    fn max_commit(self, commit: u64) -> Self {
-        HardState {
-            commit: self.commit.max(commit),
-            ..self
-        }
     }
 }
 
@@ -443,9 +421,7 @@ fn creation_is_atomic_under_power_loss() {
 fn recovered_entries_and_tail_repair_are_durable() {
     let disk = TestDisk::with_directory("member");
     let mut wal = create(&disk, 8192);
-    wal.append(&write(vec![entry(1, 1, b"synced")], None))
-        .unwrap();
-    wal.sync().unwrap();
+    store(&mut wal, 1, b"synced", None);
     let last = write(
         vec![entry(1, 2, b"written"), entry(1, 3, &[b'x'; 2000])],
         None,

@@ -7,7 +7,6 @@ use quorate_proto::walpb;
 
 use super::*;
 use crate::testing::fuzz::check_wal_recovery;
-use crate::wal::frame;
 use crate::wal::record::Encoder;
 
 /// A fully synced WAL of several segments, with one write per batch.
@@ -21,16 +20,14 @@ struct SyncedWal {
 }
 
 fn synced_wal(segment_bytes: u64, segments: usize, payload: &[u8]) -> SyncedWal {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, segment_bytes);
+    let (disk, mut wal) = new_wal(segment_bytes);
     let mut entries = Vec::new();
     let mut last_batch = (0, 0);
     while wal.segment_count() < segments || wal.segments.last().unwrap().length < segment_bytes / 2
     {
         let index = entries.len() as u64 + 1;
         let batch = vec![entry(1, index, payload), entry(1, index + 1, b"short")];
-        wal.append(&write(batch.clone(), Some(state(1, index))))
-            .unwrap();
+        append(&mut wal, &batch, Some(state(1, index)));
         last_batch = (wal.segments.last().unwrap().length as usize, entries.len());
         entries.extend(batch);
         wal.sync().unwrap();
@@ -116,14 +113,12 @@ fn lost_sector_never_silently_drops_synced_entries() {
 #[test]
 fn bit_flip_in_the_last_batch_is_not_a_torn_write() {
     let log = synced_wal(4096, 1, &[b'x'; 900]);
-    let (path, good) = log.files.last().unwrap();
+    let (_, good) = log.files.last().unwrap();
     let start = log.last_batch.0 + 200; // Inside the first entry's payload.
     for at in start..start + 600 {
         let mut bytes = good.clone();
         bytes[at] ^= 4;
-        let Err(WalError::Damaged(damage)) = log.recover_with(0, &bytes) else {
-            panic!("{at} of {path}")
-        };
+        let damage = damage_of(log.recover_with(0, &bytes));
         assert!(damage.expected.starts_with("checksum"), "{damage}");
     }
 }
@@ -157,10 +152,8 @@ fn last_write_truncated_at_any_byte_is_recoverable() {
         let mut zeroed = bytes.clone();
         zeroed[cut..].fill(0);
         for left in [&zeroed[..], &bytes[..cut]] {
-            let recovered = match log.recover_with(last, left) {
-                Ok(recovered) => recovered,
-                Err(error) => panic!("cut at {cut}: {error}"),
-            };
+            let recovered = log.recover_with(last, left);
+            let recovered = recovered.unwrap_or_else(|error| panic!("cut at {cut}: {error}"));
             let entries = &recovered.entries;
             assert!(entries.len() >= log.last_batch.1, "cut at {cut}");
             assert_eq!(entries, &log.entries[..entries.len()]);
@@ -191,24 +184,15 @@ fn missing_and_foreign_segments_are_rejected() {
                 disk.put(path, bytes);
             }
         }
-        let Err(WalError::Damaged(damage)) = reopen(&disk, 2048) else {
-            panic!("recovery accepted a corrupt WAL")
-        };
+        let damage = damage_of(reopen(&disk, 2048));
         assert_eq!(damage.path, log.files[missing + 1].0);
     }
     let mut encoder = Encoder::new(0);
     encoder.crc_record();
-    encoder.metadata(
-        &Metadata {
-            member: MemberId(1),
-            ..METADATA
-        }
-        .encode(),
-    );
-    assert!(matches!(
-        log.recover_with(0, encoder.frames()),
-        Err(WalError::Damaged(_))
-    ));
+    let mut foreign = METADATA;
+    foreign.member = MemberId(1);
+    encoder.metadata(&foreign.encode());
+    damage_of(log.recover_with(0, encoder.frames()));
 }
 
 #[test]
@@ -231,16 +215,10 @@ fn corruption_error_names_file_offset_and_remedy() {
 #[test]
 fn hole_is_a_torn_write_before_sync_and_corruption_after() {
     for hole in [512, 1024, 1536] {
-        let disk = TestDisk::default();
-        let mut wal = create(&disk, 8192);
-        wal.append(&write(vec![entry(1, 1, b"synced")], None))
-            .unwrap();
-        wal.sync().unwrap();
-        wal.append(&write(
-            (2..9).map(|index| entry(1, index, &[b'x'; 400])).collect(),
-            None,
-        ))
-        .unwrap();
+        let (disk, mut wal) = new_wal(8192);
+        store(&mut wal, 1, b"synced", None);
+        let unsynced: Vec<_> = (2..9).map(|index| entry(1, index, &[b'x'; 400])).collect();
+        append(&mut wal, &unsynced, None);
         wal.flush().unwrap();
         let path = wal.segments[0].path.clone();
         let punched = |bytes: &[u8]| {
@@ -259,24 +237,16 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
         assert!(recovered.wal.last_index() >= Index(1) && recovered.wal.last_index() < Index(8));
         let copy = torn.bytes(&repair.copy.unwrap());
         assert_eq!(copy, punched(&disk.bytes(&path))[..copy.len()]);
-        assert!(
-            torn.bytes(&path)[repair.offset as usize..]
-                .iter()
-                .all(|&byte| byte == 0)
-        );
+        assert!(frame::content_end(&torn.bytes(&path)) <= repair.offset as usize);
         drop(recovered);
         assert_eq!(reopen(&torn, 8192).unwrap().repair, None);
 
         // Once the next batch proves that the data was synced, the same hole is corruption.
         wal.sync().unwrap();
-        wal.append(&write(vec![entry(1, 9, b"next batch")], None))
-            .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, 9, b"next batch", None);
         let corrupted = disk.copy();
         corrupted.put(&path, &punched(&disk.bytes(&path)));
-        let Err(WalError::Damaged(damage)) = reopen(&corrupted, 8192) else {
-            panic!("recovery accepted a corrupt WAL")
-        };
+        let damage = damage_of(reopen(&corrupted, 8192));
         assert!(damage.found.contains("had been fsynced"), "{damage}");
         assert_eq!(
             corrupted.bytes(&path),
@@ -294,10 +264,7 @@ fn raw_wal(records: impl FnOnce(&mut Encoder)) -> TestDisk {
     encoder.snapshot(&snapshot(0, 0));
     records(&mut encoder);
     let disk = TestDisk::default();
-    disk.put(
-        "member/wal/0000000000000000-0000000000000000.wal",
-        encoder.frames(),
-    );
+    disk.put(FIRST_SEGMENT, encoder.frames());
     disk
 }
 
@@ -318,10 +285,7 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
         recovered.repair.is_some(),
         "the entry after the uncommitted snapshot must be truncated"
     );
-    recovered
-        .wal
-        .append(&write(vec![entry(2, 2, b"c")], None))
-        .unwrap();
+    append(&mut recovered.wal, &[entry(2, 2, b"c")], None);
     recovered.wal.sync().unwrap();
     drop(recovered);
     assert_eq!(indexes(&reopen(&disk, 4096).unwrap().entries), [1, 2]);
@@ -334,11 +298,8 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
         encoder.snapshot(&snapshot(3, 2));
     });
     let mut recovered = reopen(&disk, 4096).unwrap();
-    let more = write(
-        (2..6).map(|index| entry(1, index, b"c")).collect(),
-        Some(state(1, 5)),
-    );
-    recovered.wal.append(&more).unwrap();
+    let more: Vec<_> = (2..6).map(|index| entry(1, index, b"c")).collect();
+    append(&mut recovered.wal, &more, Some(state(1, 5)));
     recovered.wal.sync().unwrap();
     drop(recovered);
     assert_eq!(reopen(&disk, 4096).unwrap().snapshots.len(), 1);
@@ -381,9 +342,7 @@ fn inconsistent_wal_is_rejected() {
         (replaced, "committed entry 1 to keep term 1"),
         (commit_ahead, "up to the commit index 2"),
     ] {
-        let Err(WalError::Damaged(damage)) = reopen(&disk, 4096) else {
-            panic!("recovery accepted an inconsistent WAL: {expected}")
-        };
+        let damage = damage_of(reopen(&disk, 4096));
         assert!(damage.expected.contains(expected), "{damage}");
     }
 }
@@ -402,7 +361,7 @@ proptest! {
             }
         }
         let disk = raw_wal(|_| ());
-        let path = "member/wal/0000000000000000-0000000000000000.wal";
+        let path = FIRST_SEGMENT;
         let mut all = if head { disk.bytes(path) } else { vec![] };
         all.extend(bytes);
         disk.put(path, &all);

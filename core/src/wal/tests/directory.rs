@@ -7,7 +7,7 @@ use super::*;
 
 const SEGMENT_BYTES: u64 = 2048;
 
-fn append(wal: &mut Wal<TestDisk>, indexes: RangeInclusive<u64>) -> Result<(), WalError> {
+fn commit_all(wal: &mut Wal<TestDisk>, indexes: RangeInclusive<u64>) -> Result<(), WalError> {
     for index in indexes {
         let entries = vec![entry(1, index, &[7; 300])];
         wal.append(&write(entries, Some(state(1, index))))?;
@@ -17,11 +17,7 @@ fn append(wal: &mut Wal<TestDisk>, indexes: RangeInclusive<u64>) -> Result<(), W
 }
 
 fn record_snapshot(wal: &mut Wal<TestDisk>, index: u64) {
-    let record = Write {
-        snapshot: Some(snapshot(index, 1)),
-        ..write(vec![], None)
-    };
-    wal.append(&record).unwrap();
+    wal.append(&snapshot_write(index, 1)).unwrap();
     wal.sync().unwrap();
 }
 
@@ -36,11 +32,10 @@ fn assert_only_segments(disk: &TestDisk) {
 
 /// Returns a WAL with entries 1 to 60 in about a dozen segments, and a checkpoint at index 40.
 fn checkpointed() -> (TestDisk, Wal<TestDisk>) {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, SEGMENT_BYTES);
-    append(&mut wal, 1..=50).unwrap();
+    let (disk, mut wal) = new_wal(SEGMENT_BYTES);
+    commit_all(&mut wal, 1..=50).unwrap();
     record_snapshot(&mut wal, 40);
-    append(&mut wal, 51..=60).unwrap();
+    commit_all(&mut wal, 51..=60).unwrap();
     (disk, wal)
 }
 
@@ -56,7 +51,7 @@ fn creation_and_recovery_keep_the_operators_files() {
         "member/wal.tmp/notes",
     ];
     foreign.iter().for_each(|path| disk.put(path, b"precious"));
-    append(&mut create(&disk, SEGMENT_BYTES), 1..=10).unwrap();
+    commit_all(&mut create(&disk, SEGMENT_BYTES), 1..=10).unwrap();
     assert_eq!(reopen(&disk, SEGMENT_BYTES).unwrap().entries.len(), 10);
     for path in foreign {
         assert_eq!(disk.bytes(path), b"precious", "{path}");
@@ -68,10 +63,10 @@ fn a_failure_at_any_step_leaves_no_temporary_file() {
     let run = |disk: &TestDisk| -> Result<(), WalError> {
         let mut wal = Wal::create(disk.clone(), options(SEGMENT_BYTES), METADATA)?;
         // The first rollover allocates its own segment, the second uses a preallocated one.
-        append(&mut wal, 1..=8)?;
+        commit_all(&mut wal, 1..=8)?;
         let request = wal.needs_segment().unwrap();
         wal.supply_segment(request.make(&mut disk.clone())?);
-        append(&mut wal, 9..=12)
+        commit_all(&mut wal, 9..=12)
     };
     for step in 0.. {
         let disk = TestDisk::default();
@@ -89,9 +84,8 @@ fn a_failure_at_any_step_leaves_no_temporary_file() {
 #[test]
 fn a_rollover_is_retried_when_space_becomes_free() {
     for retries in [0, 1] {
-        let disk = TestDisk::default();
-        let mut wal = create(&disk, SEGMENT_BYTES);
-        append(&mut wal, 1..=1).unwrap();
+        let (disk, mut wal) = new_wal(SEGMENT_BYTES);
+        commit_all(&mut wal, 1..=1).unwrap();
         disk.allow_retries(retries);
         disk.fail_once(disk.operations());
         let large = write(vec![entry(1, 2, &[7; 1800])], None);
@@ -103,11 +97,11 @@ fn a_rollover_is_retried_when_space_becomes_free() {
 #[test]
 fn preallocation_resumes_with_the_segment_after_a_failed_one() {
     let mut wal = create(&TestDisk::default(), SEGMENT_BYTES);
-    append(&mut wal, 1..=3).unwrap();
+    commit_all(&mut wal, 1..=3).unwrap();
     assert!(wal.needs_segment().is_some());
     wal.on_segment_failed();
     assert_eq!(wal.needs_segment(), None);
-    append(&mut wal, 4..=8).unwrap();
+    commit_all(&mut wal, 4..=8).unwrap();
     assert!(wal.needs_segment().is_some());
 }
 
@@ -115,11 +109,11 @@ fn preallocation_resumes_with_the_segment_after_a_failed_one() {
 fn a_removed_preallocated_segment_is_replaced() {
     let mut disk = TestDisk::default();
     let mut wal = create(&disk, SEGMENT_BYTES);
-    append(&mut wal, 1..=3).unwrap();
+    commit_all(&mut wal, 1..=3).unwrap();
     let request = wal.needs_segment().unwrap();
     wal.supply_segment(request.make(&mut disk).unwrap());
     disk.remove(&request.path).unwrap();
-    append(&mut wal, 4..=12).unwrap();
+    commit_all(&mut wal, 4..=12).unwrap();
     assert_eq!(reopen(&disk, SEGMENT_BYTES).unwrap().entries.len(), 12);
 }
 
@@ -155,7 +149,7 @@ fn a_missing_segment_is_accepted_exactly_if_the_checkpoint_covers_it() {
         let mut recovered = recovered.unwrap();
         assert_eq!(indexes(&recovered.entries), (41..=60).collect::<Vec<_>>());
         assert_eq!(recovered.wal.first_index(), Some(pair[1].first));
-        append(&mut recovered.wal, 61..=70).unwrap();
+        commit_all(&mut recovered.wal, 61..=70).unwrap();
         record_snapshot(&mut recovered.wal, 70);
         recovered.wal.purge_before(Index(71), 1).unwrap();
         assert!(
@@ -171,10 +165,9 @@ fn a_missing_segment_is_accepted_exactly_if_the_checkpoint_covers_it() {
 fn a_missing_segment_with_uncommitted_entries_is_refused() {
     let mut disk = TestDisk::default();
     let mut wal = create(&disk, SEGMENT_BYTES);
-    append(&mut wal, 1..=1).unwrap();
+    commit_all(&mut wal, 1..=1).unwrap();
     // A follower acknowledges this entry before it learns that the entry is committed.
-    wal.append(&write(vec![entry(1, 2, &[7; 1400])], None))
-        .unwrap();
+    append(&mut wal, &[entry(1, 2, &[7; 1400])], None);
     while wal.segment_count() == 1 {
         record_snapshot(&mut wal, 1);
     }

@@ -8,8 +8,7 @@ use quorate_proto::etcdserverpb;
 use quorate_proto::raftpb::EntryType;
 
 use super::*;
-use crate::wal::frame::{self, ParsedFrame};
-use crate::wal::record::{self, Encoder, RecordBody};
+use crate::wal::record::Encoder;
 
 const LOG_3_7: &[u8] = include_bytes!("../../../tests/data/wal/etcd-3.7.1.wal.gz");
 const DUMP_3_7: &[u8] = include_bytes!("../../../tests/data/wal/etcd-3.7.1.dump.gz");
@@ -22,17 +21,6 @@ fn gunzip(compressed: &[u8]) -> Vec<u8> {
         .read_to_end(&mut bytes)
         .unwrap();
     bytes
-}
-
-fn contents(bytes: &Bytes) -> Vec<RecordBody> {
-    let mut contents = Vec::new();
-    let (mut offset, mut checksum) = (0, None);
-    while let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) {
-        let (content, after) = record::decode(bytes.slice(record), checksum).unwrap();
-        contents.push(content);
-        (offset, checksum) = (next, Some(after));
-    }
-    contents
 }
 
 /// Formats a record as `etcd-dump-logs -raw` does, apart from whitespace.
@@ -102,7 +90,7 @@ fn dump_lines(compressed: &[u8]) -> Vec<String> {
 #[test]
 fn decoded_records_match_etcd_dump_logs() {
     for (log, dump) in [(LOG_3_7, DUMP_3_7), (LOG_3_5, DUMP_3_5)] {
-        let contents = contents(&Bytes::from(gunzip(log)));
+        let contents = decode_all(&gunzip(log)).unwrap();
         let lines: Vec<_> = contents.iter().map(line).collect();
         assert!(lines.len() > 50);
         assert_eq!(lines, dump_lines(dump));
@@ -114,7 +102,7 @@ fn etcd_records_are_reencoded_byte_for_byte() {
     for log in [LOG_3_7, LOG_3_5] {
         let bytes = gunzip(log);
         let mut encoder = Encoder::new(0);
-        for content in contents(&Bytes::from(bytes.clone())) {
+        for content in decode_all(&bytes).unwrap() {
             match content {
                 RecordBody::Crc(_) => encoder.crc_record(),
                 RecordBody::Metadata(metadata) => encoder.metadata(&metadata),
@@ -138,18 +126,14 @@ fn etcd_wal_can_be_recovered_and_appended_to() {
     ] {
         let bytes = gunzip(log);
         let disk = TestDisk::default();
-        disk.put("member/wal/0000000000000000-0000000000000000.wal", &bytes);
+        disk.put(FIRST_SEGMENT, &bytes);
         disk.put("member/wal/0.tmp", &[0; 100]);
-        let entries: Vec<Entry> = contents(&Bytes::from(bytes))
-            .into_iter()
-            .filter_map(|content| {
-                if let RecordBody::Entry(entry) = content {
-                    Some(entry)
-                } else {
-                    None
-                }
-            })
-            .collect();
+        let entry_of = |record| match record {
+            RecordBody::Entry(entry) => Some(entry),
+            _ => None,
+        };
+        let records = decode_all(&bytes).unwrap().into_iter();
+        let entries: Vec<_> = records.filter_map(entry_of).collect();
         let mut recovered = reopen(&disk, 1 << 20).unwrap();
         assert_eq!(recovered.metadata.member, MemberId(member));
         assert_eq!((recovered.entries, recovered.repair), (entries, None));
@@ -159,13 +143,11 @@ fn etcd_wal_can_be_recovered_and_appended_to() {
             1,
             "etcd's preallocated segment is removed"
         );
-        recovered
-            .wal
-            .append(&write(
-                vec![entry(9, last + 1, b"ours")],
-                Some(state(9, last)),
-            ))
-            .unwrap();
+        append(
+            &mut recovered.wal,
+            &[entry(9, last + 1, b"ours")],
+            Some(state(9, last)),
+        );
         recovered.wal.sync().unwrap();
         assert_eq!(
             reopen(&disk, 1 << 20).unwrap().entries.last(),

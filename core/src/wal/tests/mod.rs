@@ -10,7 +10,9 @@ mod usage;
 use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
-use super::{Metadata, Options, Recovered, Wal, WalError, recover};
+use super::frame::{self, ParsedFrame};
+use super::record::{self, Mismatch, RecordBody};
+use super::{Damage, Metadata, Options, Recovered, Wal, WalError, recover};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::disk::{Disk, DiskFile};
 use crate::testing::{Random, TestDisk};
@@ -20,6 +22,8 @@ const METADATA: Metadata = Metadata {
     member: MemberId(0x8e9e_05c5_2164_694d),
     cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
 };
+
+const FIRST_SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 fn options(segment_bytes: u64) -> Options {
     Options {
@@ -32,6 +36,13 @@ fn create(disk: &TestDisk, segment_bytes: u64) -> Wal<TestDisk> {
     let mut handle = disk.clone();
     handle.make_directory("member").unwrap();
     Wal::create(handle, options(segment_bytes), METADATA).unwrap()
+}
+
+/// Returns a new WAL and its disk.
+fn new_wal(segment_bytes: u64) -> (TestDisk, Wal<TestDisk>) {
+    let disk = TestDisk::default();
+    let wal = create(&disk, segment_bytes);
+    (disk, wal)
 }
 
 fn reopen(disk: &TestDisk, segment_bytes: u64) -> Result<Recovered<TestDisk>, WalError> {
@@ -67,6 +78,51 @@ fn snapshot(index: u64, term: u64) -> SnapshotRecord {
         term: Term(term),
         conf_state: ConfState::simple(vec![1, 2, 3], vec![]),
     }
+}
+
+/// Returns a write of only a snapshot record.
+fn snapshot_write(index: u64, term: u64) -> Write {
+    Write {
+        snapshot: Some(snapshot(index, term)),
+        ..write(vec![], None)
+    }
+}
+
+/// Appends entries and a hard state without syncing them.
+fn append(wal: &mut Wal<TestDisk>, entries: &[Entry], hard_state: Option<HardState>) {
+    wal.append(&write(entries.to_vec(), hard_state)).unwrap();
+}
+
+/// Appends and syncs one entry of term 1, with a hard state if `commit` is given.
+fn store(wal: &mut Wal<TestDisk>, index: u64, payload: &[u8], commit: Option<u64>) {
+    append(
+        wal,
+        &[entry(1, index, payload)],
+        commit.map(|it| state(1, it)),
+    );
+    wal.sync().unwrap();
+}
+
+/// Returns the corruption that recovery must have reported.
+#[track_caller]
+fn damage_of(result: Result<Recovered<TestDisk>, WalError>) -> Damage {
+    match result {
+        Err(WalError::Damaged(damage)) => damage,
+        other => panic!("expected corruption, got {:?}", other.map(|it| it.repair)),
+    }
+}
+
+/// Decodes all frames in `bytes`. The first must be a CRC record.
+pub(super) fn decode_all(bytes: &[u8]) -> Result<Vec<RecordBody>, Mismatch> {
+    let bytes = Bytes::copy_from_slice(bytes);
+    let mut records = Vec::new();
+    let (mut offset, mut checksum) = (0, None);
+    while let ParsedFrame::Frame { record, next } = frame::read(&bytes, offset) {
+        let (body, after) = record::decode(bytes.slice(record), checksum)?;
+        records.push(body);
+        (offset, checksum) = (next, Some(after));
+    }
+    Ok(records)
 }
 
 fn indexes(entries: &[Entry]) -> Vec<u64> {

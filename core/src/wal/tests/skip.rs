@@ -5,12 +5,9 @@ use crate::wal::skip_entry;
 
 /// Returns a disk with a multi-segment WAL that has one entry per payload, starting at index 1.
 fn wal_with(payloads: &[Vec<u8>]) -> TestDisk {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 1024);
+    let (disk, mut wal) = new_wal(1024);
     for (index, payload) in (1..).zip(payloads) {
-        let write = write(vec![entry(1, index, payload)], Some(state(1, index)));
-        wal.append(&write).unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, payload, Some(index));
     }
     disk
 }
@@ -31,13 +28,9 @@ fn only_the_record_of_a_skipped_entry_changes() {
         assert_eq!(recovered.repair, None);
         for (index, (now, then)) in recovered.entries.iter().zip(&before).enumerate() {
             let data = then.data.clone().filter(|_| ![0, 4, 8].contains(&index));
-            assert_eq!(
-                *now,
-                Entry {
-                    data,
-                    ..then.clone()
-                }
-            );
+            let mut expected = then.clone();
+            expected.data = data;
+            assert_eq!(*now, expected);
         }
         let changed: usize = files_before
             .iter()

@@ -3,16 +3,11 @@
 use super::*;
 use crate::testing::hex;
 
-fn first_segment() -> String {
-    "member/wal/0000000000000000-0000000000000000.wal".to_owned()
-}
-
 #[test]
 fn new_wal_matches_etcd_byte_for_byte() {
-    let disk = TestDisk::default();
-    drop(create(&disk, 4096));
+    let (disk, _) = new_wal(4096);
     assert_eq!(
-        hex(&disk.bytes(&first_segment())[..80]),
+        hex(&disk.bytes(FIRST_SEGMENT)[..80]),
         "04000000000000840804100000000000\
          2000000000000000080110bb81c7fc051a1608cdd2918bd2b881cf8e0110b298eaf1948386fccd01\
          0e0000000000008208051094bbc7ed0e1a04080010000000"
@@ -22,8 +17,7 @@ fn new_wal_matches_etcd_byte_for_byte() {
 
 #[test]
 fn new_wal_survives_an_immediate_power_loss() {
-    let disk = TestDisk::default();
-    drop(create(&disk, 4096));
+    let (disk, _) = new_wal(4096);
     for seed in 0..20 {
         let disk = disk.power_loss(&mut Random(seed));
         // Syncing the `member` directory's own entry is the caller's job, so that directory may be
@@ -38,15 +32,13 @@ fn new_wal_survives_an_immediate_power_loss() {
 
 #[test]
 fn synced_entries_are_recovered_and_appends_continue() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 1 << 16);
-    wal.append(&write(
-        vec![entry(1, 1, b"a"), entry(1, 2, b"")],
+    let (disk, mut wal) = new_wal(1 << 16);
+    append(
+        &mut wal,
+        &[entry(1, 1, b"a"), entry(1, 2, b"")],
         Some(state(1, 1)),
-    ))
-    .unwrap();
-    wal.append(&write(vec![entry(1, 3, b"c")], None)).unwrap();
-    wal.sync().unwrap();
+    );
+    store(&mut wal, 3, b"c", None);
     drop(wal);
     for round in 0..3 {
         let mut recovered = reopen(&disk, 1 << 16).unwrap();
@@ -60,35 +52,21 @@ fn synced_entries_are_recovered_and_appends_continue() {
         );
         assert_eq!(recovered.entries.len(), 3 + round);
         let next = recovered.wal.last_index().next().0;
-        recovered
-            .wal
-            .append(&write(vec![entry(1, next, b"more")], None))
-            .unwrap();
-        recovered.wal.sync().unwrap();
+        store(&mut recovered.wal, next, b"more", None);
     }
 }
 
 #[test]
 fn segments_roll_over_before_overflowing_and_use_etcd_names() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 4096);
+    let (disk, mut wal) = new_wal(4096);
     for index in 1..=20 {
-        wal.append(&write(
-            vec![entry(1, index, &[7; 700])],
-            Some(state(1, index - 1)),
-        ))
-        .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, &[7; 700], Some(index - 1));
     }
     drop(wal);
     let names = disk.list("member/wal").unwrap();
     assert_eq!(names[1], "0000000000000001-0000000000000005.wal");
-    for name in &names {
-        assert_eq!(
-            disk.bytes(&format!("member/wal/{name}")).len(),
-            4096,
-            "{name}"
-        );
+    for (path, bytes) in disk.files("member/wal") {
+        assert_eq!(bytes.len(), 4096, "{path}");
     }
     let recovered = reopen(&disk, 4096).unwrap();
     assert_eq!(recovered.wal.segment_count(), names.len());
@@ -97,12 +75,9 @@ fn segments_roll_over_before_overflowing_and_use_etcd_names() {
 
 #[test]
 fn a_write_larger_than_a_segment_extends_it() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 1024);
+    let (disk, mut wal) = new_wal(1024);
     for index in 1..=4 {
-        wal.append(&write(vec![entry(1, index, &[3; 5000])], Some(state(1, 0))))
-            .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, &[3; 5000], Some(0));
     }
     drop(wal);
     let recovered = reopen(&disk, 1024).unwrap();
@@ -111,55 +86,39 @@ fn a_write_larger_than_a_segment_extends_it() {
 
 #[test]
 fn preallocated_segment_is_requested_once_and_used() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 4096);
+    let (disk, mut wal) = new_wal(4096);
     assert_eq!(wal.needs_segment(), None);
     let mut index = 0;
     let mut requests = 0;
     while wal.segment_count() < 5 {
         index += 1;
-        wal.append(&write(vec![entry(1, index, &[7; 300])], None))
-            .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, &[7; 300], None);
         if let Some(request) = wal.needs_segment() {
             assert_eq!(
                 (request.path.as_str(), request.length),
                 ("member/wal/0.tmp", 4096)
             );
             requests += 1;
-            let mut file = disk.clone().create(&request.path, request.length).unwrap();
-            file.sync().unwrap();
-            wal.supply_segment(file);
+            wal.supply_segment(request.make(&mut disk.clone()).unwrap());
         }
     }
     assert_eq!(requests, 4);
-    assert!(
-        disk.list("member/wal")
-            .unwrap()
-            .iter()
-            .all(|name| name.ends_with(".wal"))
-    );
+    let names = disk.list("member/wal").unwrap();
+    assert!(names.iter().all(|name| name.ends_with(".wal")));
 }
 
 #[test]
 fn late_preallocation_does_not_conflict_with_the_fallback_segment() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 2048);
+    let (disk, mut wal) = new_wal(2048);
     let mut request = None;
     for index in 1..=20 {
-        wal.append(&write(vec![entry(1, index, &[7; 300])], None))
-            .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, &[7; 300], None);
         request = request.or(wal.needs_segment());
     }
     let request = request.unwrap();
-    let mut file = disk.clone().create(&request.path, request.length).unwrap();
-    file.sync().unwrap();
-    wal.supply_segment(file);
+    wal.supply_segment(request.make(&mut disk.clone()).unwrap());
     for index in 21..=40 {
-        wal.append(&write(vec![entry(1, index, &[7; 300])], None))
-            .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, &[7; 300], None);
     }
     drop(wal);
     assert_eq!(
@@ -170,72 +129,44 @@ fn late_preallocation_does_not_conflict_with_the_fallback_segment() {
 
 #[test]
 fn the_latest_version_of_an_entry_is_read() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 2048);
+    let (disk, mut wal) = new_wal(2048);
     for index in 1..=30 {
-        wal.append(&write(vec![entry(1, index, &[b'a'; 100])], None))
-            .unwrap();
+        append(&mut wal, &[entry(1, index, &[b'a'; 100])], None);
     }
     for index in 11..=25 {
-        wal.append(&write(vec![entry(2, index, &[b'b'; 100])], None))
-            .unwrap();
+        append(&mut wal, &[entry(2, index, &[b'b'; 100])], None);
     }
     wal.sync().unwrap();
     for mut wal in [wal, reopen(&disk, 2048).unwrap().wal] {
-        let entries = wal.read_entries(Index(9), Index(99), u64::MAX).unwrap();
+        let mut read = |first, last, bytes_max| {
+            wal.read_entries(Index(first), Index(last), bytes_max)
+                .unwrap()
+        };
+        let entries = read(9, 99, u64::MAX);
         assert_eq!(indexes(&entries), (9..=25).collect::<Vec<_>>());
-        assert!(
-            entries
-                .iter()
-                .all(|entry| entry.term == if entry.index > 10 { 2 } else { 1 })
-        );
-        assert_eq!(
-            indexes(&wal.read_entries(Index(12), Index(14), u64::MAX).unwrap()),
-            [12, 13, 14]
-        );
-        assert_eq!(
-            indexes(&wal.read_entries(Index(12), Index(99), 250).unwrap()),
-            [12, 13, 14]
-        );
-        assert_eq!(
-            indexes(&wal.read_entries(Index(12), Index(99), 0).unwrap()),
-            [12]
-        );
-        assert_eq!(
-            wal.read_entries(Index(26), Index(30), u64::MAX).unwrap(),
-            []
-        );
+        for entry in entries {
+            assert_eq!(entry.term, if entry.index > 10 { 2 } else { 1 });
+        }
+        assert_eq!(indexes(&read(12, 14, u64::MAX)), [12, 13, 14]);
+        assert_eq!(indexes(&read(12, 99, 250)), [12, 13, 14]);
+        assert_eq!(indexes(&read(12, 99, 0)), [12]);
+        assert_eq!(read(26, 30, u64::MAX), []);
     }
 }
 
 #[test]
 fn purging_keeps_what_recovery_needs() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 2048);
+    let (disk, mut wal) = new_wal(2048);
     for index in 1..=60 {
-        wal.append(&write(
-            vec![entry(1, index, &[7; 300])],
-            Some(state(1, index)),
-        ))
-        .unwrap();
-        wal.sync().unwrap();
+        store(&mut wal, index, &[7; 300], Some(index));
     }
     let all = wal.segment_count();
-    assert_eq!(
-        wal.purge_before(Index(60), 1).unwrap(),
-        0,
-        "only the initial snapshot record exists"
-    );
-    let record = Write {
-        snapshot: Some(snapshot(40, 1)),
-        ..write(vec![], None)
-    };
+    let purged = wal.purge_before(Index(60), 1).unwrap();
+    assert_eq!(purged, 0, "only the initial snapshot record exists");
+    let record = snapshot_write(40, 1);
     wal.append(&record).unwrap();
-    assert_eq!(
-        wal.purge_before(Index(60), 1).unwrap(),
-        0,
-        "the snapshot record is not durable"
-    );
+    let purged = wal.purge_before(Index(60), 1).unwrap();
+    assert_eq!(purged, 0, "the snapshot record is not durable");
     wal.sync().unwrap();
     assert_eq!(wal.purge_before(Index(60), all - 2).unwrap(), 2);
     assert!(wal.purge_before(Index(60), 1).unwrap() > 2);
@@ -251,21 +182,17 @@ fn purging_keeps_what_recovery_needs() {
     );
     let from_41 = recovered.wal.bytes_from(Index(41));
     assert!((20 * 300..30 * 400).contains(&from_41), "{from_41}");
-    recovered
-        .wal
-        .append(&write(vec![entry(1, 61, b"")], None))
-        .unwrap();
+    append(&mut recovered.wal, &[entry(1, 61, b"")], None);
 }
 
 #[test]
 fn a_snapshot_ahead_of_the_log_restarts_it() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 4096);
-    wal.append(&write(
-        vec![entry(1, 1, b"a"), entry(1, 2, b"b")],
+    let (disk, mut wal) = new_wal(4096);
+    append(
+        &mut wal,
+        &[entry(1, 1, b"a"), entry(1, 2, b"b")],
         Some(state(1, 1)),
-    ))
-    .unwrap();
+    );
     let install = Write {
         snapshot: Some(snapshot(90, 3)),
         ..write(vec![entry(3, 91, b"c")], Some(state(3, 91)))
@@ -282,31 +209,22 @@ fn a_snapshot_ahead_of_the_log_restarts_it() {
 
 #[test]
 fn snapshot_ahead_of_the_log_is_committed_without_a_hard_state() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 4096);
-    wal.append(&write(vec![entry(3, 1, b"a")], Some(state(3, 1))))
-        .unwrap();
-    wal.append(&Write {
-        snapshot: Some(snapshot(90, 3)),
-        ..write(vec![], None)
-    })
-    .unwrap();
+    let (disk, mut wal) = new_wal(4096);
+    append(&mut wal, &[entry(3, 1, b"a")], Some(state(3, 1)));
+    wal.append(&snapshot_write(90, 3)).unwrap();
     wal.sync().unwrap();
     drop(wal);
     let recovered = reopen(&disk, 4096).unwrap();
     assert_eq!(recovered.snapshots.last().unwrap(), &snapshot(90, 3));
-    assert_eq!(
-        (recovered.hard_state, recovered.wal.last_index()),
-        (state(3, 90), Index(90))
-    );
+    assert_eq!(recovered.hard_state, state(3, 90));
+    assert_eq!(recovered.wal.last_index(), Index(90));
 }
 
 #[test]
 fn io_error_is_returned_by_every_later_call() {
     for operation in ["write", "sync"] {
-        let disk = TestDisk::default();
-        let mut wal = create(&disk, 4096);
-        wal.append(&write(vec![entry(1, 1, b"a")], None)).unwrap();
+        let (disk, mut wal) = new_wal(4096);
+        append(&mut wal, &[entry(1, 1, b"a")], None);
         disk.fail_from(Some(disk.operations() + usize::from(operation == "sync")));
         let error = wal.sync().unwrap_err();
         assert!(matches!(&error, WalError::Disk(error) if error.operation == operation));
@@ -341,22 +259,15 @@ fn appending_after_a_gap_panics() {
 
 #[test]
 fn torn_tail_is_repaired_on_a_full_disk() {
-    let disk = TestDisk::default();
-    let mut wal = create(&disk, 4096);
-    wal.append(&write(vec![entry(1, 1, b"kept")], None))
-        .unwrap();
-    wal.sync().unwrap();
+    let (disk, mut wal) = new_wal(4096);
+    store(&mut wal, 1, b"kept", None);
     drop(wal);
-    let mut bytes = disk.bytes(&first_segment());
+    let mut bytes = disk.bytes(FIRST_SEGMENT);
     bytes[2000] = 1;
-    disk.put(&first_segment(), &bytes);
+    disk.put(FIRST_SEGMENT, &bytes);
     disk.fill();
     let recovered = reopen(&disk, 4096).unwrap();
     let repair = recovered.repair.unwrap();
     assert_eq!((repair.copy, indexes(&recovered.entries)), (None, vec![1]));
-    assert!(
-        disk.bytes(&first_segment())[repair.offset as usize..]
-            .iter()
-            .all(|&byte| byte == 0)
-    );
+    assert!(frame::content_end(&disk.bytes(FIRST_SEGMENT)) <= repair.offset as usize);
 }

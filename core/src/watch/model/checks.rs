@@ -3,6 +3,14 @@
 use super::super::*;
 use super::world::{Client, ModelEvent, World};
 
+impl Client {
+    fn on_progress(&mut self, revision: i64) {
+        assert!(self.progress_revision <= revision, "progress decreased");
+        assert!(self.delivered <= revision, "progress is below an event");
+        self.progress_revision = revision;
+    }
+}
+
 impl World {
     fn matches_watch(client: &Client, expected: &ModelEvent) -> bool {
         let tombstone = expected.kv.create_revision == 0;
@@ -40,21 +48,10 @@ impl World {
                     "watch {id}: progress {revision} is below the start revision"
                 );
             }
-            for (_, client) in self
-                .clients
-                .iter_mut()
-                .filter(|((owner, _), client)| *owner == stream && client.created)
-            {
-                assert!(
-                    client.progress_revision <= revision,
-                    "progress revisions never decrease"
-                );
-                assert!(
-                    client.delivered <= revision,
-                    "progress is not below a delivered event"
-                );
-                client.progress_revision = revision;
-                self.checks_done += 1;
+            for ((owner, _), client) in &mut self.clients {
+                if *owner == stream && client.created {
+                    client.on_progress(revision);
+                }
             }
             return;
         }
@@ -74,12 +71,7 @@ impl World {
                 self.has_received_all(&client, revision)
                     && revision >= client.request.start_revision
             );
-            assert!(client.progress_revision <= revision);
-            assert!(
-                client.delivered <= revision,
-                "progress is not below a delivered event"
-            );
-            client.progress_revision = revision;
+            client.on_progress(revision);
         } else {
             self.check_events(&mut client, &response);
             assert!(
@@ -87,20 +79,14 @@ impl World {
                 "all events up to the header revision were delivered"
             );
         }
-        self.checks_done += 1;
         self.clients.insert((stream, response.watch_id), client);
     }
 
     fn check_cancellation(&self, client: &Client, response: &pb::WatchResponse) {
         assert!(client.created && !client.canceled);
         assert_eq!(response.compact_revision, self.store.compact_revision().0);
-        assert_eq!(
-            (
-                response.header.as_ref().unwrap().revision,
-                response.cancel_reason.as_str()
-            ),
-            (0, "")
-        );
+        assert_eq!(response.header.unwrap().revision, 0);
+        assert_eq!(response.cancel_reason, "");
         assert!(
             client.first.max(client.progress_revision + 1) < response.compact_revision,
             "the watch was canceled although its revisions were not compacted"
@@ -150,14 +136,7 @@ impl World {
             }
         }
         let last = &self.history[client.history_position - 1];
-        let rest = self.history[client.history_position..]
-            .iter()
-            .take_while(|expected| expected.main == last.main);
-        assert!(
-            !rest
-                .clone()
-                .any(|expected| Self::matches_watch(client, expected)),
-            "a revision was split across responses"
-        );
+        let is_complete = self.has_received_all(client, last.main);
+        assert!(is_complete, "a revision was split across responses");
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct ModelEvent {
 }
 
 /// A client's view of its watch.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) request: pb::WatchCreateRequest,
     /// The first revision that the watch must deliver.
@@ -51,7 +51,6 @@ pub(super) struct World {
     pub(super) clients: BTreeMap<(StreamId, i64), Client>,
     /// The partially reassembled response of each stream that is receiving fragments.
     pub(super) partial: BTreeMap<StreamId, pb::WatchResponse>,
-    pub(super) checks_done: usize,
 }
 
 impl World {
@@ -71,7 +70,6 @@ impl World {
             streams,
             clients: BTreeMap::new(),
             partial: BTreeMap::new(),
-            checks_done: 0,
         }
     }
 
@@ -79,10 +77,9 @@ impl World {
         self.store.revision().0
     }
 
-    fn apply(store: &mut Store, history: Option<&mut Vec<ModelEvent>>, entry: &Entry) {
+    fn apply(store: &mut Store, history: &mut Vec<ModelEvent>, entry: &Entry) {
         match entry {
             Entry::Txn(writes) => {
-                let mut events = Vec::new();
                 let mut txn = store.begin();
                 for (number, (key, value)) in writes.iter().enumerate() {
                     let key = vec![b'a' + key];
@@ -109,7 +106,7 @@ impl World {
                             ..Default::default()
                         };
                         let kv = txn.get(&key).unwrap_or(deleted);
-                        events.push(ModelEvent {
+                        history.push(ModelEvent {
                             main,
                             key,
                             kv,
@@ -118,9 +115,6 @@ impl World {
                     }
                 }
                 txn.end();
-                if let Some(history) = history {
-                    history.extend(events);
-                }
             }
             Entry::Compact(percent) => {
                 let revision = store.revision().0 * i64::from(*percent) / 100;
@@ -135,7 +129,7 @@ impl World {
         let mut store = Store::new();
         self.history.clear();
         for entry in &self.entries {
-            Self::apply(&mut store, Some(&mut self.history), entry);
+            Self::apply(&mut store, &mut self.history, entry);
             while !store.compact_step(usize::MAX) {}
         }
         self.store.replace(store);
@@ -148,7 +142,9 @@ impl World {
         let stream = self.streams[usize::from(create.stream)];
         let current = self.revision();
         let option = |bit: u8| create.options & (1 << bit) != 0;
+        let is_unused = |id: &i64| !self.clients.contains_key(&(stream, *id));
         let request = pb::WatchCreateRequest {
+            watch_id: (0..).find(is_unused).unwrap(),
             key: vec![b'a' + create.key].into(),
             range_end: match create.keys {
                 0 => vec![],
@@ -167,16 +163,8 @@ impl World {
                 .filter(|bit| option(*bit))
                 .map(|bit| i32::from(bit) - 3)
                 .collect(),
-            ..Default::default()
         };
-        let mut id = 0;
-        while self.clients.contains_key(&(stream, id)) {
-            id += 1;
-        }
-        let request = pb::WatchCreateRequest {
-            watch_id: id,
-            ..request
-        };
+
         let first = if request.start_revision == 0 {
             current + 1
         } else {
@@ -185,13 +173,7 @@ impl World {
         let client = Client {
             request: request.clone(),
             first,
-            history_position: 0,
-            created: false,
-            canceled: false,
-            cancel_requested: false,
-            delivered: 0,
-            progress_revision: 0,
-            drained: 0,
+            ..Client::default()
         };
         self.send(stream, RequestUnion::CreateRequest(request));
         // For watch ID 0 the hub assigns the ID, so look up the ID of the newest watcher.
@@ -238,7 +220,7 @@ impl World {
     pub(super) fn step(&mut self, step: Step) {
         match step {
             Step::Apply(entry) => {
-                Self::apply(&mut self.store, Some(&mut self.history), &entry);
+                Self::apply(&mut self.store, &mut self.history, &entry);
                 self.entries.push(entry);
             }
             Step::Snapshot(entries) => self.install_snapshot(entries),
@@ -247,16 +229,11 @@ impl World {
             }
             Step::Create(create) => self.create(&create),
             Step::Cancel(number) => {
-                let chosen = self
-                    .clients
-                    .keys()
-                    .nth(usize::from(number) % self.clients.len().max(1))
-                    .copied();
-                let Some((stream, id)) = chosen else { return };
-                self.clients
-                    .get_mut(&(stream, id))
-                    .unwrap()
-                    .cancel_requested = true;
+                let position = usize::from(number) % self.clients.len().max(1);
+                let Some((&(stream, id), client)) = self.clients.iter_mut().nth(position) else {
+                    return;
+                };
+                client.cancel_requested = true;
                 // The hub finishes any fragmented response, and then sends the cancel response
                 // without further events.
                 self.send(

@@ -33,18 +33,16 @@ fn undispatched_write_before_creation_is_not_delivered() {
 #[test]
 fn ids_are_assigned_from_zero_and_skip_used_ones() {
     let mut world = World::new();
+    let with_id = |watch_id| pb::WatchCreateRequest {
+        watch_id,
+        ..watch("a", "")
+    };
     for watch_id in [0, 1, 0, 5, 5, 0, -7] {
-        world.create(pb::WatchCreateRequest {
-            watch_id,
-            ..watch("a", "")
-        });
+        world.create(with_id(watch_id));
     }
     world.cancel(0);
     for watch_id in [0, 0, 0] {
-        world.create(pb::WatchCreateRequest {
-            watch_id,
-            ..watch("a", "")
-        });
+        world.create(with_id(watch_id));
     }
     world.check(expect![[r#"
         0 rev 3 created
@@ -71,13 +69,10 @@ fn reused_id_receives_no_events_of_the_previous_watch() {
     world.pull_all();
     // With 2 writes the watcher stays live. With 20 it exceeds the pending limit and falls behind.
     for writes in [2, 20] {
-        for _ in 0..writes {
-            world.put("a", "old");
-            world.advance();
-        }
+        world.put_and_advance("a", writes);
         world.cancel(5);
         world.create(named("b"));
-        world.put("a", "nobody's");
+        world.put("a", "unwatched");
         world.put("b", "new");
         world.advance();
         let responses = world.pull_all();
@@ -98,10 +93,7 @@ fn past_start_revision_replays_history() {
     world.put("a", "2");
     world.put("c", "1");
     for start_revision in [1, 2, 3, 4, 5, 6] {
-        world.create(pb::WatchCreateRequest {
-            start_revision,
-            ..watch("a", "")
-        });
+        world.create(watch_from("a", start_revision));
     }
     world.check(expect![[r#"
         0 rev 5 created
@@ -119,10 +111,7 @@ fn past_start_revision_replays_history() {
 #[test]
 fn watch_from_the_future_waits_for_its_revision() {
     let mut world = World::new();
-    world.create(pb::WatchCreateRequest {
-        start_revision: 6,
-        ..watch("a", "")
-    });
+    world.create(watch_from("a", 6));
     world.put("a", "too early"); // Revision 4
     world.put("a", "too early"); // Revision 5
     world.put("a", "seen"); // Revision 6
@@ -159,26 +148,12 @@ fn invalid_create_is_rejected_and_the_stream_stays_open() {
 fn cancel_reason_contains_the_full_grpc_status() {
     let mut world = World::new();
     let view = world.store.view();
-    for error in [
-        RequestError::PermissionDenied,
-        RequestError::InvalidAuthToken,
-        RequestError::AuthOldRevision,
-        RequestError::UserEmpty,
-    ] {
-        world
-            .hub
-            .refuse(world.stream, &watch("a", ""), &error, &view);
-    }
-    let negative = pb::WatchCreateRequest {
-        start_revision: -1,
-        ..watch("a", "")
-    };
-    world.hub.refuse(
-        world.stream,
-        &negative,
-        &RequestError::PermissionDenied,
-        &view,
-    );
+    let mut refuse = |request, error| world.hub.refuse(world.stream, &request, &error, &view);
+    refuse(watch("a", ""), RequestError::PermissionDenied);
+    refuse(watch("a", ""), RequestError::InvalidAuthToken);
+    refuse(watch("a", ""), RequestError::AuthOldRevision);
+    refuse(watch("a", ""), RequestError::UserEmpty);
+    refuse(watch_from("a", -1), RequestError::PermissionDenied);
     world.check(expect![[r#"
         -1 rev 3 created canceled (rpc error: code = PermissionDenied desc = etcdserver: permission denied)
         -1 rev 3 created canceled (rpc error: code = Unauthenticated desc = etcdserver: invalid auth token)
@@ -194,12 +169,7 @@ fn ranges_are_half_open_and_zero_means_no_end() {
     world.create(watch("b", "\0"));
     world.create(watch("", "\0"));
     world.create(watch("", ""));
-    world.txn(&[
-        ("a", Some("2")),
-        ("b", Some("2")),
-        ("c", Some("2")),
-        ("\0", Some("2")),
-    ]);
+    world.txn(&["a", "b", "c", "\0"].map(|key| (key, Some("2"))));
     world.check(expect![[r#"
         0 rev 3 created
         1 rev 3 created

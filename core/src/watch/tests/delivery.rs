@@ -125,11 +125,11 @@ fn events_of_one_revision_share_a_response_in_order() {
 #[test]
 fn catch_up_batches_are_limited_to_1000_revisions() {
     let mut world = World::new();
-    world.hub.config.response_bytes_max = 1 << 30;
+
     for _ in 0..2500 {
         world.put("a", "x");
     }
-    world.hub.config.response_bytes_max = usize::MAX;
+
     let view = world.store.view();
     let (rows, next) = events::read_revisions(&view, 4, 2503, 1 << 20);
     assert_eq!((rows.len(), next), (2500, 2504));
@@ -240,10 +240,7 @@ fn resuming_from_the_header_of_a_catch_up_response_skips_no_event() {
         world.put("a", "x"); // Revisions 4 to 13
     }
     world.put("b", "x"); // Revision 14
-    world.create(pb::WatchCreateRequest {
-        start_revision: 4,
-        ..watch("a", "")
-    });
+    world.create(watch_from("a", 4));
     let responses = world.pull_all().split_off(1);
     assert!(responses.len() > 1, "catching up takes several responses");
     let header = |response: &pb::WatchResponse| response.header.unwrap().revision;

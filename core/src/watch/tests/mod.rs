@@ -37,6 +37,14 @@ fn watch(key: &str, end: &str) -> pb::WatchCreateRequest {
     }
 }
 
+/// Returns a request to watch `key` from `start_revision` on.
+fn watch_from(key: &str, start_revision: i64) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
+        start_revision,
+        ..watch(key, "")
+    }
+}
+
 impl World {
     /// Creates a fixture whose store has `a` = `1` at revision 2 and `b` = `1` at revision 3.
     fn new() -> Self {
@@ -61,16 +69,20 @@ impl World {
         self.txn(&[(key, None)]);
     }
 
+    /// Puts `key` several times, dispatching each revision without pulling it.
+    fn put_and_advance(&mut self, key: &str, times: usize) {
+        for _ in 0..times {
+            self.put(key, "x");
+            self.advance();
+        }
+    }
+
     fn txn(&mut self, writes: &[(&str, Option<&str>)]) {
         let mut txn = self.store.begin();
         for (key, value) in writes {
             match value {
-                Some(value) => {
-                    txn.put(key.as_bytes(), value.as_bytes(), LeaseId(0));
-                }
-                None => {
-                    txn.delete_range(key.as_bytes(), b"", |_, _| {});
-                }
+                Some(value) => _ = txn.put(key.as_bytes(), value.as_bytes(), LeaseId(0)),
+                None => _ = txn.delete_range(key.as_bytes(), b"", |_, _| {}),
             }
         }
         txn.end();
@@ -146,11 +158,8 @@ impl World {
 }
 
 fn format_response(response: &pb::WatchResponse) -> String {
-    let mut line = format!(
-        "{} rev {}",
-        response.watch_id,
-        response.header.as_ref().unwrap().revision
-    );
+    let revision = response.header.unwrap().revision;
+    let mut line = format!("{} rev {revision}", response.watch_id);
     for (flag, name) in [
         (response.created, " created"),
         (response.canceled, " canceled"),
@@ -170,21 +179,13 @@ fn format_response(response: &pb::WatchResponse) -> String {
             text if text.len() > 9 => format!("{}bytes", text.len()),
             text => text.replace('\0', "NUL"),
         };
+        let (key, revision) = (text(&kv.key), kv.mod_revision);
         line += &match event.r#type {
-            0 => format!(
-                " | {}={} @{}",
-                text(&kv.key),
-                text(&kv.value),
-                kv.mod_revision
-            ),
-            _ => format!(" | -{} @{}", text(&kv.key), kv.mod_revision),
+            0 => format!(" | {key}={} @{revision}", text(&kv.value)),
+            _ => format!(" | -{key} @{revision}"),
         };
-        if let Some(previous) = &event.prev_kv {
-            line += &format!(
-                " (was {} @{})",
-                text(&previous.value),
-                previous.mod_revision
-            );
+        if let Some(old) = &event.prev_kv {
+            line += &format!(" (was {} @{})", text(&old.value), old.mod_revision);
         }
     }
     line

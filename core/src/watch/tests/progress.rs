@@ -19,19 +19,13 @@ fn progress_of_the_stream_needs_all_its_watches_to_be_synced() {
         -1 rev 3
         0 rev 4 | a=2 @4
         -1 rev 4"#]]);
-    world.create(pb::WatchCreateRequest {
-        start_revision: 2,
-        ..watch("a", "")
-    });
+    world.create(watch_from("a", 2));
     world.request_progress();
     world.check(expect![[r#"
         1 rev 4 created
         1 rev 4 | a=1 @2 | a=2 @4"#]]);
     world.request_progress();
-    world.create(pb::WatchCreateRequest {
-        start_revision: 7,
-        ..watch("a", "")
-    });
+    world.create(watch_from("a", 7));
     world.request_progress();
     world.put("b", "2");
     world.put("b", "2");
@@ -51,10 +45,7 @@ fn progress_does_not_cover_a_watch_created_after_the_request() {
     world.advance();
     world.request_progress();
     // This watch starts at revision 3, which the queued progress notification also reports.
-    world.create(pb::WatchCreateRequest {
-        start_revision: 3,
-        ..watch("b", "")
-    });
+    world.create(watch_from("b", 3));
     world.check(expect![[r#"
         0 rev 3 created
         -1 rev 3

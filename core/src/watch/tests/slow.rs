@@ -11,10 +11,7 @@ fn compacted_watch_is_created_then_canceled_and_keeps_its_id() {
     world.put("a", "3"); // Revision 5
     world.compact(4);
     for start_revision in [3, 4] {
-        world.create(pb::WatchCreateRequest {
-            start_revision,
-            ..watch("a", "")
-        });
+        world.create(watch_from("a", start_revision));
     }
     world.check(expect![[r#"
         0 rev 5 created
@@ -23,10 +20,7 @@ fn compacted_watch_is_created_then_canceled_and_keeps_its_id() {
         1 rev 5 | a=2 @4 | a=3 @5"#]]);
 
     world.request_progress();
-    world.create(pb::WatchCreateRequest {
-        watch_id: 0,
-        ..watch("a", "")
-    });
+    world.create(watch("a", ""));
     world.check(expect!["2 rev 5 created"]);
     world.cancel(0);
     world.cancel(0);
@@ -40,10 +34,7 @@ fn compacted_watch_is_created_then_canceled_and_keeps_its_id() {
 fn slow_watch_is_canceled_by_compaction() {
     let mut world = World::new();
     world.create(watch("a", ""));
-    for _ in 0..20 {
-        world.put("a", "x");
-        world.advance();
-    }
+    world.put_and_advance("a", 20);
     world.compact(20);
     world.check(expect![[r#"
         0 rev 3 created
@@ -58,10 +49,7 @@ fn each_compacted_watch_is_canceled_exactly_once() {
     }
     world.compact(10);
     for _ in 0..100 {
-        world.create(pb::WatchCreateRequest {
-            start_revision: 2,
-            ..watch("a", "")
-        });
+        world.create(watch_from("a", 2));
     }
     world.advance();
     let responses = world.pull_all();
@@ -109,10 +97,7 @@ fn tombstone_at_the_compact_revision_is_delivered() {
     let mut world = World::new();
     world.delete("a"); // Revision 4
     world.compact(4);
-    world.create(pb::WatchCreateRequest {
-        start_revision: 4,
-        ..watch("a", "")
-    });
+    world.create(watch_from("a", 4));
     world.check(expect![[r#"
         0 rev 4 created
         0 rev 4 | -a @4"#]]);
@@ -123,9 +108,7 @@ fn tombstone_at_the_compact_revision_is_delivered() {
 fn snapshot(revision: i64, compacted: i64) -> Store {
     let mut store = Store::new();
     for _ in 1..revision {
-        let mut txn = store.begin();
-        txn.put(b"a", b"snap", LeaseId(0));
-        txn.end();
+        store.begin().put(b"a", b"snap", LeaseId(0));
     }
     store.compact(Revision(compacted)).unwrap();
     store.compact_step(usize::MAX);
@@ -137,14 +120,8 @@ fn compacted_snapshot_cancels_current_watches_and_keeps_future_ones() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.create(watch("a", ""));
-    world.create(pb::WatchCreateRequest {
-        start_revision: 30,
-        ..watch("a", "")
-    });
-    world.create(pb::WatchCreateRequest {
-        start_revision: 8,
-        ..watch("a", "")
-    });
+    world.create(watch_from("a", 30));
+    world.create(watch_from("a", 8));
     world.advance();
     world.pull_all();
     world.store.replace(snapshot(10, 9));
@@ -214,10 +191,7 @@ fn ready_returns_a_stream_once_per_new_output() {
 fn watch_that_is_not_read_costs_no_memory() {
     let mut world = World::new();
     world.create(watch("a", ""));
-    for _ in 0..1000 {
-        world.put("a", "x");
-        world.advance();
-    }
+    world.put_and_advance("a", 1000);
     assert_eq!((world.hub.watchers(), world.hub.pending), ((1, 1), 0));
     let mut next = 4;
     for response in world.pull_all().into_iter().skip(1) {
@@ -238,10 +212,7 @@ fn unread_watches_block_neither_writes_nor_other_watches() {
     for _ in 0..100 {
         world.create(watch("a", ""));
     }
-    for _ in 0..10 {
-        world.put("a", "x");
-        world.advance();
-    }
+    world.put_and_advance("a", 10);
     // All 100 watchers have fallen behind and left the key index, so they add no cost to a write.
     assert_eq!((world.hub.watchers(), world.hub.pending), ((100, 100), 0));
     assert!(world.hub.index.is_empty());
