@@ -26,7 +26,7 @@ use crate::error::RequestError;
 use crate::lease::Lessor;
 use crate::member::Membership;
 use crate::member::version::major_minor;
-use crate::mvcc::Store;
+use crate::mvcc::{self, Store};
 use crate::request;
 use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Term, Time};
@@ -98,10 +98,6 @@ impl State {
 
     /// Returns a job that writes the current state as a checkpoint.
     pub(crate) fn checkpoint(&self) -> Job {
-        let alarms = self
-            .alarms
-            .iter()
-            .map(|&(member_id, alarm)| pb::AlarmMember { member_id, alarm });
         let contents = Contents {
             consistent_index: self.index,
             term: self.term,
@@ -110,7 +106,7 @@ impl State {
             scheduled_compact: self.store.scheduled_compaction(),
             finished_compact: self.store.finished_compaction(),
             leases: self.lessor.export().collect(),
-            alarms: alarms.collect(),
+            alarms: self.alarms.iter().copied().map(alarm_member).collect(),
             auth: self.auth.export(),
             cluster_version: self.cluster_version.clone(),
             downgrade: self.downgrade.clone(),
@@ -263,25 +259,24 @@ impl State {
         use pb::alarm_request::AlarmAction;
         let key = (request.member_id, request.alarm);
         let none = pb::AlarmType::None as i32;
-        let to_proto = |(member_id, alarm): (u64, i32)| pb::AlarmMember { member_id, alarm };
+
         let alarms: Vec<_> = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => {
                 let wanted = |alarm: i32| request.alarm == none || request.alarm == alarm;
-                self.alarms
-                    .iter()
-                    .copied()
-                    .filter(|&(_, alarm)| wanted(alarm))
-                    .map(to_proto)
-                    .collect()
+                let alarms = self.alarms.iter().copied().map(alarm_member);
+                alarms.filter(|it| wanted(it.alarm)).collect()
             }
             Ok(AlarmAction::Activate) if request.alarm == none => Vec::new(),
             Ok(AlarmAction::Activate) => {
                 self.alarms.insert(key);
-                vec![to_proto(key)]
+                vec![alarm_member(key)]
             }
-            Ok(AlarmAction::Deactivate) => {
-                self.alarms.take(&key).map(to_proto).into_iter().collect()
-            }
+            Ok(AlarmAction::Deactivate) => self
+                .alarms
+                .take(&key)
+                .map(alarm_member)
+                .into_iter()
+                .collect(),
             Err(_) => return Ok(Response::Alarm(pb::AlarmResponse::default())),
         };
         Ok(Response::Alarm(pb::AlarmResponse {
@@ -291,10 +286,7 @@ impl State {
     }
 
     fn header(&self) -> pb::ResponseHeader {
-        pb::ResponseHeader {
-            revision: self.store.revision().0,
-            ..Default::default()
-        }
+        mvcc::header(self.store.revision().0)
     }
 
     pub(crate) fn has_alarm(&self, alarm: pb::AlarmType) -> bool {
@@ -339,6 +331,10 @@ fn storage_version(cluster_version: Option<&str>) -> &'static str {
         Some((3, 6)) => "3.6.0",
         _ => STORAGE_VERSION,
     }
+}
+
+fn alarm_member((member_id, alarm): (u64, i32)) -> pb::AlarmMember {
+    pb::AlarmMember { member_id, alarm }
 }
 
 fn quota_cost(request: &pb::InternalRaftRequest) -> u64 {

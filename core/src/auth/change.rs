@@ -78,35 +78,25 @@ impl Auth {
             })));
         }
         if let Some(get) = &request.auth_user_get {
-            let user = rules.user(&get.name).ok_or(RequestError::UserNotFound);
-            return Some(user.map(|user| {
-                let roles = user.roles.clone();
+            return Some(rules.existing_user(&get.name).map(|User { roles, .. }| {
                 Response::UserGet(pb::AuthUserGetResponse { header, roles })
             }));
         }
         if request.auth_user_list.is_some() {
             let users = names(&rules.users);
-            return Some(Ok(Response::UserList(pb::AuthUserListResponse {
-                header,
-                users,
-            })));
+            let response = pb::AuthUserListResponse { header, users };
+            return Some(Ok(Response::UserList(response)));
         }
         if let Some(get) = &request.auth_role_get {
-            let role = rules
-                .roles
-                .get(get.role.as_bytes())
-                .ok_or(RequestError::RoleNotFound);
-            return Some(role.map(|role| {
+            return Some(rules.existing_role(&get.role).map(|role| {
                 let perm = reported_permissions(role);
                 Response::RoleGet(pb::AuthRoleGetResponse { header, perm })
             }));
         }
         if request.auth_role_list.is_some() {
             let roles = names(&rules.roles);
-            return Some(Ok(Response::RoleList(pb::AuthRoleListResponse {
-                header,
-                roles,
-            })));
+            let response = pb::AuthRoleListResponse { header, roles };
+            return Some(Ok(Response::RoleList(response)));
         }
         None
     }
@@ -123,11 +113,11 @@ impl Auth {
         if !self.rules.is_enabled() {
             return Err(RequestError::AuthNotEnabled);
         }
-        let user = self
+        if self
             .rules
             .user(&request.name)
-            .ok_or(RequestError::AuthFailed)?;
-        if is_without_password(user) {
+            .is_none_or(is_without_password)
+        {
             return Err(RequestError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, index.0.saturating_sub(1));
@@ -156,6 +146,8 @@ impl Auth {
     }
 }
 
+type ChangeResult = Result<Changed, RequestError>;
+
 /// Whether a successful auth request changed the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Changed {
@@ -167,10 +159,7 @@ enum Changed {
 impl Rules {
     /// Applies a change to these rules. After an error or [`Changed::No`], the caller discards
     /// them.
-    fn change(
-        &mut self,
-        request: &pb::InternalRaftRequest,
-    ) -> Option<Result<Changed, RequestError>> {
+    fn change(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if request.auth_enable.is_some() {
             return Some(self.enable());
         }
@@ -188,7 +177,7 @@ impl Rules {
 
     /// Enables authentication. Unlike every other change, this does not increment the auth
     /// revision.
-    fn enable(&mut self) -> Result<Changed, RequestError> {
+    fn enable(&mut self) -> ChangeResult {
         if self.is_enabled() {
             return Ok(Changed::No);
         }
@@ -200,10 +189,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn change_users(
-        &mut self,
-        request: &pb::InternalRaftRequest,
-    ) -> Option<Result<Changed, RequestError>> {
+    fn change_users(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if request.auth_disable.is_some() {
             self.enabled = Some(false);
             return Some(Ok(Changed::Yes));
@@ -226,10 +212,7 @@ impl Rules {
         None
     }
 
-    fn change_roles(
-        &mut self,
-        request: &pb::InternalRaftRequest,
-    ) -> Option<Result<Changed, RequestError>> {
+    fn change_roles(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if let Some(add) = &request.auth_role_add {
             return Some(self.add_role(&add.name));
         }
@@ -250,14 +233,11 @@ impl Rules {
     }
 
     fn existing_role(&self, name: &str) -> Result<Role, RequestError> {
-        let role = self
-            .roles
-            .get(name.as_bytes())
-            .ok_or(RequestError::RoleNotFound)?;
-        Ok((**role).clone())
+        let role = self.roles.get(name.as_bytes());
+        Ok(Role::clone(role.ok_or(RequestError::RoleNotFound)?))
     }
 
-    fn add_user(&mut self, add: &pb::AuthUserAddRequest) -> Result<Changed, RequestError> {
+    fn add_user(&mut self, add: &pb::AuthUserAddRequest) -> ChangeResult {
         if add.name.is_empty() {
             return Err(RequestError::UserEmpty);
         }
@@ -276,7 +256,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn delete_user(&mut self, name: &str) -> Result<Changed, RequestError> {
+    fn delete_user(&mut self, name: &str) -> ChangeResult {
         if self.is_enabled() && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
@@ -286,10 +266,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn change_password(
-        &mut self,
-        change: &pb::AuthUserChangePasswordRequest,
-    ) -> Result<Changed, RequestError> {
+    fn change_password(&mut self, change: &pb::AuthUserChangePasswordRequest) -> ChangeResult {
         let mut user = self.existing_user(&change.name)?;
         user.password = if is_without_password(&user) {
             Bytes::new()
@@ -301,7 +278,7 @@ impl Rules {
     }
 
     /// Grants a role to a user. The `root` role can be granted before it exists.
-    fn grant_role(&mut self, name: &str, role: &str) -> Result<Changed, RequestError> {
+    fn grant_role(&mut self, name: &str, role: &str) -> ChangeResult {
         let mut user = self.existing_user(name)?;
         if role != ROOT {
             self.existing_role(role)?;
@@ -317,7 +294,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn revoke_role(&mut self, name: &str, role: &str) -> Result<Changed, RequestError> {
+    fn revoke_role(&mut self, name: &str, role: &str) -> ChangeResult {
         if self.is_enabled() && name == ROOT && role == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
@@ -331,7 +308,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn add_role(&mut self, name: &str) -> Result<Changed, RequestError> {
+    fn add_role(&mut self, name: &str) -> ChangeResult {
         if name.is_empty() {
             return Err(RequestError::RoleEmpty);
         }
@@ -346,7 +323,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<Changed, RequestError> {
+    fn delete_role(&mut self, name: &str) -> ChangeResult {
         if self.is_enabled() && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
@@ -360,10 +337,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn grant_permission(
-        &mut self,
-        grant: &pb::AuthRoleGrantPermissionRequest,
-    ) -> Result<Changed, RequestError> {
+    fn grant_permission(&mut self, grant: &pb::AuthRoleGrantPermissionRequest) -> ChangeResult {
         let requested = grant
             .perm
             .as_ref()
@@ -397,10 +371,7 @@ impl Rules {
         Ok(Changed::Yes)
     }
 
-    fn revoke_permission(
-        &mut self,
-        revoke: &pb::AuthRoleRevokePermissionRequest,
-    ) -> Result<Changed, RequestError> {
+    fn revoke_permission(&mut self, revoke: &pb::AuthRoleRevokePermissionRequest) -> ChangeResult {
         let mut role = self.existing_role(&revoke.role)?;
         let before = role.key_permission.len();
         role.key_permission.retain(|existing| {
@@ -436,9 +407,9 @@ fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
 
 /// Returns the permissions that `RoleGet` reports. The `root` role always reports read-write access
 /// to all keys, regardless of its stored permissions.
-fn reported_permissions(role: &Role) -> Vec<Permission> {
+fn reported_permissions(role: Role) -> Vec<Permission> {
     if role.name != ROOT {
-        return role.key_permission.clone();
+        return role.key_permission;
     }
     vec![Permission {
         perm_type: Type::Readwrite as i32,

@@ -153,15 +153,10 @@ impl Auth {
     fn publish(&mut self, rules: Rules) {
         self.rules = Arc::new(rules);
         self.is_checked.set(false);
-        let mut shared = self
-            .shared
-            .rules
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let Shared { enabled, rules } = &*self.shared;
+        let mut shared = rules.write().unwrap_or_else(PoisonError::into_inner);
         *shared = Arc::clone(&self.rules);
-        self.shared
-            .enabled
-            .store(self.rules.is_enabled(), Ordering::Release);
+        enabled.store(self.rules.is_enabled(), Ordering::Release);
     }
 }
 
@@ -179,12 +174,7 @@ impl AuthView {
 
     /// Returns the current rules.
     pub fn rules(&self) -> Arc<Rules> {
-        Arc::clone(
-            &self
-                .shared
-                .rules
-                .read()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        let rules = self.shared.rules.read();
+        Arc::clone(&rules.unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -42,10 +42,10 @@ pub(crate) fn permit(
     identity: &Identity,
     request: &pb::InternalRaftRequest,
 ) -> Result<(), RequestError> {
-    let authorizer = Authorizer {
-        rules,
-        lessor,
-        identity,
+    let authorizer = Authorizer::new(rules, lessor, identity);
+    let admin_unless = |is_exempt| match is_exempt {
+        true => Ok(()),
+        false => rules.permit_admin(identity),
     };
     if let Some(put) = &request.put {
         authorizer.put(put)
@@ -57,17 +57,10 @@ pub(crate) fn permit(
     } else if let Some(revoke) = &request.lease_revoke {
         authorizer.lease(LeaseId(revoke.id), Access::Write)
     } else if let Some(get) = &request.auth_user_get {
-        let is_self = get.name == identity.user;
-        rules
-            .permit_admin(identity)
-            .or_else(|error| if is_self { Ok(()) } else { Err(error) })
+        admin_unless(get.name == identity.user)
     } else if let Some(get) = &request.auth_role_get {
-        let holds_role = rules
-            .user(&identity.user)
-            .is_some_and(|user| has_role(user, &get.role));
-        rules
-            .permit_admin(identity)
-            .or_else(|error| if holds_role { Ok(()) } else { Err(error) })
+        let user = rules.user(&identity.user);
+        admin_unless(user.is_some_and(|user| has_role(user, &get.role)))
     } else {
         Ok(())
     }
@@ -79,13 +72,7 @@ pub fn permit_read_txn(
     identity: &Identity,
     txn: &pb::TxnRequest,
 ) -> Result<(), RequestError> {
-    let lessor = Lessor::default();
-    let authorizer = Authorizer {
-        rules,
-        lessor: &lessor,
-        identity,
-    };
-    authorizer.txn(txn)
+    Authorizer::new(rules, &Lessor::default(), identity).txn(txn)
 }
 
 /// Checks read permission for a watch. An empty key is treated as the smallest key, `\0`.
@@ -112,11 +99,7 @@ pub(crate) fn permit_lease(
     writes: bool,
 ) -> Result<(), RequestError> {
     let access = if writes { Access::Write } else { Access::Read };
-    let authorizer = Authorizer {
-        rules,
-        lessor,
-        identity,
-    };
+    let authorizer = Authorizer::new(rules, lessor, identity);
     match lease {
         Some(lease) => authorizer.lease(lease, access),
         None => lessor
@@ -132,29 +115,37 @@ struct Authorizer<'a> {
     identity: &'a Identity,
 }
 
-impl Authorizer<'_> {
+impl<'a> Authorizer<'a> {
+    fn new(rules: &'a Rules, lessor: &'a Lessor, identity: &'a Identity) -> Self {
+        Self {
+            rules,
+            lessor,
+            identity,
+        }
+    }
+
+    fn keys(&self, key: &[u8], range_end: &[u8], access: Access) -> Result<(), RequestError> {
+        self.rules.permit(self.identity, key, range_end, access)
+    }
+
     /// Checks a put. Attaching a key to a lease requires the same permission as revoking the lease:
     /// write access to all of its keys.
     fn put(&self, put: &pb::PutRequest) -> Result<(), RequestError> {
-        self.rules
-            .permit(self.identity, &put.key, &[], Access::Write)?;
+        self.keys(&put.key, &[], Access::Write)?;
         self.lease(LeaseId(put.lease), Access::Write)?;
         if put.prev_kv {
-            self.rules
-                .permit(self.identity, &put.key, &[], Access::Read)?;
+            self.keys(&put.key, &[], Access::Read)?;
         }
         Ok(())
     }
 
     fn delete(&self, delete: &pb::DeleteRangeRequest) -> Result<(), RequestError> {
-        self.rules
-            .permit(self.identity, &delete.key, &delete.range_end, Access::Write)
+        self.keys(&delete.key, &delete.range_end, Access::Write)
     }
 
     fn read_previous(&self, delete: &pb::DeleteRangeRequest) -> Result<(), RequestError> {
         if delete.prev_kv {
-            self.rules
-                .permit(self.identity, &delete.key, &delete.range_end, Access::Read)?;
+            self.keys(&delete.key, &delete.range_end, Access::Read)?;
         }
         Ok(())
     }
@@ -162,18 +153,12 @@ impl Authorizer<'_> {
     /// Checks both branches of a transaction, so that the error does not reveal which keys exist.
     fn txn(&self, txn: &pb::TxnRequest) -> Result<(), RequestError> {
         for compare in &txn.compare {
-            self.rules.permit(
-                self.identity,
-                &compare.key,
-                &compare.range_end,
-                Access::Read,
-            )?;
+            self.keys(&compare.key, &compare.range_end, Access::Read)?;
         }
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
                 Some(Request::RequestRange(range)) => {
-                    self.rules
-                        .permit(self.identity, &range.key, &range.range_end, Access::Read)?;
+                    self.keys(&range.key, &range.range_end, Access::Read)?;
                 }
                 Some(Request::RequestPut(put)) => self.put(put)?,
                 Some(Request::RequestDeleteRange(delete)) => {
@@ -193,6 +178,6 @@ impl Authorizer<'_> {
         }
         self.lessor
             .keys(lease)
-            .try_for_each(|key| self.rules.permit(self.identity, key, &[], access))
+            .try_for_each(|key| self.keys(key, &[], access))
     }
 }

@@ -59,11 +59,7 @@ pub struct StreamHeader {
 impl Job {
     /// Runs the first pass: encodes the snapshot to compute its size, hash and meta pages.
     pub fn stream_header(&self) -> Result<StreamHeader, CheckpointError> {
-        let sink = StreamSink {
-            length: 0,
-            meta_pages: Bytes::new(),
-            emit: |_: &[u8]| Ok(()),
-        };
+        let sink = StreamSink::new(|_: &[u8]| Ok(()));
         let (sink, written) = self.write_database(sink)?;
         Ok(StreamHeader {
             bytes: written.bytes,
@@ -82,11 +78,7 @@ impl Job {
             storage_version: None,
             ..self.contents().clone()
         };
-        let discarding = StreamSink {
-            length: 0,
-            meta_pages: Bytes::new(),
-            emit: |_: &[u8]| Ok(()),
-        };
+        let discarding = StreamSink::new(|_: &[u8]| Ok(()));
         let (_, written) = schema::write(discarding, &contents, self.rows())?;
         Ok(written.hash)
     }
@@ -99,11 +91,7 @@ impl Job {
         mut emit: impl FnMut(&[u8]) -> Result<(), DiskError>,
     ) -> Result<(), CheckpointError> {
         emit(&header.meta_pages)?;
-        let sink = StreamSink {
-            length: 0,
-            meta_pages: Bytes::new(),
-            emit,
-        };
+        let sink = StreamSink::new(emit);
         let (sink, written) = self.write_database(sink)?;
         assert_eq!(
             (written.bytes, &sink.meta_pages),
@@ -120,6 +108,16 @@ struct StreamSink<T> {
     length: u64,
     meta_pages: Bytes,
     emit: T,
+}
+
+impl<T> StreamSink<T> {
+    fn new(emit: T) -> Self {
+        Self {
+            length: 0,
+            meta_pages: Bytes::new(),
+            emit,
+        }
+    }
 }
 
 impl<T: FnMut(&[u8]) -> Result<(), DiskError>> DiskFile for StreamSink<T> {

@@ -4,6 +4,7 @@
 //! never be removed, even if its name looks temporary.
 
 use super::DIRECTORY;
+use super::snap::is_hex_number;
 use crate::disk::{Disk, DiskError, remove_if_exists};
 
 /// Removes the files that an interrupted checkpoint, backup or snapshot transfer left behind.
@@ -36,7 +37,7 @@ pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {
 
 /// Whether `name` is a complete snapshot that was received but not installed.
 pub(super) fn is_received_snapshot(name: &str) -> bool {
-    is_own_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_index)
+    is_own_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_hex_number)
 }
 
 /// Whether `name` is a partially received snapshot: `tmp.<n>`, or etcd's `tmp<random>`.
@@ -51,15 +52,11 @@ fn is_own_snapshot(name: &str) -> bool {
     let parts = name
         .strip_suffix(".snap.db")
         .and_then(|stem| stem.split_once('.'));
-    parts.is_some_and(|(index, number)| is_index(index) && is_decimal(number))
+    parts.is_some_and(|(index, number)| is_hex_number(index) && is_decimal(number))
 }
 
 fn is_decimal(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-fn is_index(text: &str) -> bool {
-    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[cfg(test)]

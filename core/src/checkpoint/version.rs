@@ -6,9 +6,6 @@ use super::schema::Contents;
 /// The storage schema version that Quorate writes.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
-/// The minor versions of etcd 3 whose storage schema is supported.
-const SUPPORTED_MINORS: std::ops::RangeInclusive<u64> = 5..=7;
-
 /// Rejects the storage versions that etcd rejects, with etcd's error messages. A file without a
 /// version comes from etcd 3.5 or older, and is accepted as in etcd.
 pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
@@ -22,25 +19,15 @@ pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
             format!("{text:?} is not a version such as {STORAGE_VERSION}"),
         ));
     };
-    if major != 3 {
-        return Err(DatabaseError::Version(
-            "changing major storage version is not supported".to_owned(),
-        ));
-    }
-    if minor > *SUPPORTED_MINORS.end() {
-        return Err(DatabaseError::Version(format!(
-            "version \"{major}.{minor}.0\" is not supported"
-        )));
-    }
-    if minor < *SUPPORTED_MINORS.start() {
+    let message = match (major, minor) {
+        (3, 5..=7) => return Ok(()),
+        (3, 8..) => format!("version \"3.{minor}.0\" is not supported"),
         // etcd upgrades one minor version at a time, and its error names the first unsupported
         // step.
-        return Err(DatabaseError::Version(format!(
-            "version \"{major}.{}.0\" is not supported",
-            minor + 1
-        )));
-    }
-    Ok(())
+        (3, _) => format!("version \"3.{}.0\" is not supported", minor + 1),
+        _ => "changing major storage version is not supported".to_owned(),
+    };
+    Err(DatabaseError::Version(message))
 }
 
 /// Parses `major.minor.patch`, with an optional pre-release suffix, into major and minor.

@@ -195,15 +195,8 @@ impl Lessor {
         attachments: impl IntoIterator<Item = (LeaseId, Bytes)>,
     ) -> Self {
         let mut lessor = Self::new(config);
-        lessor.leases = leases
-            .into_iter()
-            .map(|lease| {
-                (
-                    LeaseId(lease.id),
-                    Lease::new(lease.ttl, lease.remaining_ttl),
-                )
-            })
-            .collect();
+        let entry = |it: leasepb::Lease| (LeaseId(it.id), Lease::new(it.ttl, it.remaining_ttl));
+        lessor.leases = leases.into_iter().map(entry).collect();
         for (id, key) in attachments {
             lessor.attach(id, &key);
         }
@@ -363,11 +356,8 @@ impl Lessor {
         if self.schedule.is_none() {
             return self.leases.keys().copied().collect();
         }
-        let mut by_expiry: Vec<_> = self
-            .leases
-            .iter()
-            .map(|(id, lease)| (lease.expiry, *id))
-            .collect();
+        let leases = self.leases.iter();
+        let mut by_expiry: Vec<_> = leases.map(|(id, lease)| (lease.expiry, *id)).collect();
         by_expiry.sort_unstable();
         by_expiry.into_iter().map(|(_, id)| id).collect()
     }
@@ -394,15 +384,9 @@ impl Lessor {
         // than an election timeout.
         expiries.sort_unstable_by_key(|(_, id)| *id);
         for ((id, lease), (expiry, _)) in self.leases.iter_mut().zip(expiries) {
-            let needs_checkpoint = self.config.checkpoint
-                && seconds(lease.ttl_at_promotion(ttl_min)) > CHECKPOINT_INTERVAL;
             lease.expiry = expiry;
             lease.in_flight = InFlightCheckpoints::default();
-            lease.checkpoint_at = if needs_checkpoint {
-                now.after(CHECKPOINT_INTERVAL)
-            } else {
-                Time::NEVER
-            };
+            lease.checkpoint_at = lease.next_checkpoint(self.config, now);
             schedule.move_checkpoint(*id, Time::NEVER, lease.checkpoint_at);
         }
         self.schedule = Some(schedule);
@@ -446,7 +430,7 @@ impl Lessor {
             let Some(id) = schedule.next_checkpoint(now) else {
                 break;
             };
-            let lease = self.leases.get_mut(&id).expect("a scheduled lease exists");
+            let lease = self.leases.get_mut(&id).expect("the lease exists");
             let next = now.after(CHECKPOINT_INTERVAL);
             schedule.move_checkpoint(id, lease.checkpoint_at, next);
             lease.checkpoint_at = next;
@@ -500,10 +484,7 @@ impl Lessor {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
-        let lease = self
-            .leases
-            .get_mut(&id)
-            .expect("the lease was inserted by the caller");
+        let lease = self.leases.get_mut(&id).expect("the lease exists");
         lease.expiry = now.after(seconds(ttl));
         schedule.insert_expiry(id, lease.expiry);
         self.schedule_checkpoint(now, id);
@@ -513,23 +494,24 @@ impl Lessor {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
-        let lease = self
-            .leases
-            .get_mut(&id)
-            .expect("the caller checked that the lease exists");
-        let needs_checkpoint = self.config.checkpoint
-            && seconds(lease.ttl_at_promotion(self.config.ttl_min)) > CHECKPOINT_INTERVAL;
-        let at = if needs_checkpoint {
-            now.after(CHECKPOINT_INTERVAL)
-        } else {
-            Time::NEVER
-        };
+        let lease = self.leases.get_mut(&id).expect("the lease exists");
+        let at = lease.next_checkpoint(self.config, now);
         schedule.move_checkpoint(id, lease.checkpoint_at, at);
         lease.checkpoint_at = at;
     }
 }
 
 impl Lease {
+    /// Returns the time of the lease's next checkpoint, or [`Time::NEVER`] if it needs none.
+    fn next_checkpoint(&self, config: Config, now: Time) -> Time {
+        match config.checkpoint
+            && seconds(self.ttl_at_promotion(config.ttl_min)) > CHECKPOINT_INTERVAL
+        {
+            true => now.after(CHECKPOINT_INTERVAL),
+            false => Time::NEVER,
+        }
+    }
+
     /// Returns the TTL in seconds that a new leader must honor: the checkpointed remaining TTL if
     /// there is one, otherwise the full TTL.
     fn ttl_at_promotion(&self, ttl_min: i64) -> i64 {

@@ -102,15 +102,11 @@ impl Schedule {
                 due.push(*id);
             }
         }
-        while due.len() < limit && self.revoking.len() < REVOKES_IN_FLIGHT_MAX {
-            let Some((_, id)) = self
-                .expiries
-                .first()
-                .copied()
-                .filter(|(expiry, _)| *expiry <= now)
-            else {
-                break;
-            };
+        while due.len() < limit
+            && self.revoking.len() < REVOKES_IN_FLIGHT_MAX
+            && let Some(&(expiry, id)) = self.expiries.first()
+            && expiry <= now
+        {
             self.expiries.pop_first();
             self.revoking.insert(id, now.after(REVOKE_RETRY));
             due.push(id);
@@ -121,10 +117,8 @@ impl Schedule {
 
     /// Returns the lease with the earliest checkpoint time, if that time has passed.
     pub(super) fn next_checkpoint(&self, now: Time) -> Option<LeaseId> {
-        self.checkpoints
-            .first()
-            .filter(|(at, _)| *at <= now)
-            .map(|(_, id)| *id)
+        let &(at, id) = self.checkpoints.first()?;
+        (at <= now).then_some(id)
     }
 
     /// Returns the next time at which a revocation or a checkpoint is due.

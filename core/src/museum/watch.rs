@@ -2,7 +2,6 @@
 
 use super::{Bug, strikes};
 use crate::mvcc::View;
-use crate::watch::watcher::WatchState;
 use crate::watch::{Hub, NO_WATCH, StreamId, watch_response};
 
 /// Mishandles live watchers, if a snapshot has replaced the store since the last dispatch.
@@ -12,7 +11,7 @@ pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
     }
     for key in hub.watchers.keys().copied().collect::<Vec<_>>() {
         let watcher = hub.watchers.get_mut(&key).expect("the watcher exists");
-        if !matches!(watcher.state, WatchState::Live(_)) {
+        if !watcher.is_live() {
             continue;
         }
         let first = watcher.first_revision;

@@ -201,17 +201,13 @@ impl fmt::Debug for Dictionary {
 
 impl fmt::Debug for Base {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            out,
-            "Base({} of {})",
-            self.compressed_len(),
-            self.value_len()
-        )
+        let (compressed, len) = (self.compressed_len(), self.value_len());
+        write!(out, "Base({compressed} of {len})")
     }
 }
 
 impl fmt::Debug for ZstdEncoder {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Compressor")
+        out.write_str("ZstdEncoder")
     }
 }

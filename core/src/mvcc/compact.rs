@@ -174,10 +174,7 @@ impl CompactionJob {
         match &mut self.phase {
             Phase::Mark { resume, kept } => {
                 let mut state = shared.write();
-                if shared
-                    .lowest_pin()
-                    .is_some_and(|pinned| pinned < self.revision)
-                {
+                if shared.is_pinned_below(self.revision) {
                     return Progress::Pinned;
                 }
                 if resume.is_none() {
@@ -286,12 +283,13 @@ fn mark_leaf(
 
 impl Sweep {
     fn is_done(&self, state: &State, compacted: i64) -> bool {
+        let is_above = |row: &Location| state.arena.main(*row) > compacted;
         self.segment == state.history.segment_count()
             || state
                 .history
                 .segment(self.segment)
                 .first()
-                .is_some_and(|row| state.arena.main(*row) > compacted)
+                .is_some_and(is_above)
     }
 
     fn step(&mut self, shared: &Shared, compacted: i64, previous: i64) -> Progress {
@@ -300,7 +298,7 @@ impl Sweep {
             self.stage = Stage::Move { row: 0 };
         }
         let mut state = shared.write();
-        if shared.lowest_pin().is_some_and(|pinned| pinned < compacted) {
+        if shared.is_pinned_below(compacted) {
             return Progress::Pinned;
         }
         let rows = state.history.segment(self.segment).len();
@@ -348,24 +346,14 @@ impl Sweep {
 /// Moves a kept row out of a sparse chunk so that the chunk can be freed, and updates all
 /// references to the row. Does nothing for other rows.
 fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
-    let State {
-        arena,
-        index,
-        history,
-        ..
-    } = state;
-    let old = history.segment(segment)[number];
+    let (arena, index) = (&mut state.arena, &mut state.index);
+    let old = state.history.segment(segment)[number];
     if arena.main(old) > compacted || !arena.is_kept(old) || !arena.is_sparse(old, compacted) {
         return;
     }
-    let (main, sub) = arena.revision(old);
+
     // The mark phase unlinked all older versions, so the row has no predecessor.
-    let new = NewRow {
-        previous: Location::NONE,
-        main,
-        sub,
-        tombstone: old.is_tombstone(),
-    };
+    let new = NewRow::new(Location::NONE, arena.revision(old), old.is_tombstone());
     let moved = arena.move_to_survivors(old, new);
     let position = index
         .find(arena, arena.key(moved))
@@ -379,7 +367,7 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
         }
         arena.set_previous(newer, moved);
     }
-    history.set(segment, number, moved);
+    state.history.set(segment, number, moved);
     arena.remove(old);
 }
 

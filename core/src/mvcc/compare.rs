@@ -19,11 +19,8 @@ pub(super) fn all_hold(shared: &Shared, revision: i64, compares: &[pb::Compare])
 }
 
 fn holds(shared: &Shared, revision: i64, compare: &pb::Compare) -> Result<bool, RequestError> {
-    let mut scan = Scan::new(
-        shared,
-        KeyRange::new(&compare.key, &compare.range_end),
-        revision,
-    );
+    let keys = KeyRange::new(&compare.key, &compare.range_end);
+    let mut scan = Scan::new(shared, keys, revision);
     let decode = if is_target(compare, CompareTarget::Value) {
         StoredRecord::decode
     } else {
@@ -51,50 +48,21 @@ fn is_target(compare: &pb::Compare, target: CompareTarget) -> bool {
 }
 
 fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
-    let union = compare.target_union.as_ref();
+    use {CompareTarget as Target, TargetUnion as Operand};
+
     // An operand whose type does not match the target is treated as zero.
-    let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Value) => {
-            let operand = if let Some(TargetUnion::Value(value)) = union {
-                &value[..]
-            } else {
-                &[]
-            };
-            kv.value[..].cmp(operand)
-        }
-        Ok(CompareTarget::Create) => {
-            let operand = if let Some(TargetUnion::CreateRevision(number)) = union {
-                *number
-            } else {
-                0
-            };
-            kv.create_revision.cmp(&operand)
-        }
-        Ok(CompareTarget::Mod) => {
-            let operand = if let Some(TargetUnion::ModRevision(number)) = union {
-                *number
-            } else {
-                0
-            };
-            kv.mod_revision.cmp(&operand)
-        }
-        Ok(CompareTarget::Version) => {
-            let operand = if let Some(TargetUnion::Version(number)) = union {
-                *number
-            } else {
-                0
-            };
-            kv.version.cmp(&operand)
-        }
-        Ok(CompareTarget::Lease) => {
-            let operand = if let Some(TargetUnion::Lease(number)) = union {
-                *number
-            } else {
-                0
-            };
-            kv.lease.cmp(&operand)
-        }
-        Err(_) => std::cmp::Ordering::Equal,
+    let ordering = match (Target::try_from(compare.target), &compare.target_union) {
+        (Ok(Target::Value), Some(Operand::Value(value))) => kv.value.cmp(value),
+        (Ok(Target::Value), _) => kv.value[..].cmp(&[]),
+        (Ok(Target::Create), Some(Operand::CreateRevision(it))) => kv.create_revision.cmp(it),
+        (Ok(Target::Create), _) => kv.create_revision.cmp(&0),
+        (Ok(Target::Mod), Some(Operand::ModRevision(it))) => kv.mod_revision.cmp(it),
+        (Ok(Target::Mod), _) => kv.mod_revision.cmp(&0),
+        (Ok(Target::Version), Some(Operand::Version(it))) => kv.version.cmp(it),
+        (Ok(Target::Version), _) => kv.version.cmp(&0),
+        (Ok(Target::Lease), Some(Operand::Lease(it))) => kv.lease.cmp(it),
+        (Ok(Target::Lease), _) => kv.lease.cmp(&0),
+        (Err(_), _) => std::cmp::Ordering::Equal,
     };
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),

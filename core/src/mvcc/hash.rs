@@ -93,14 +93,8 @@ impl VisibleRows {
 /// Computes `HashKV` at `revision`, or returns the hash cached by a compaction to that revision.
 pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError> {
     loop {
-        if let Some(cached) = view
-            .shared
-            .read()
-            .hashes
-            .iter()
-            .find(|cached| cached.hash.hash_revision.0 == revision)
-        {
-            return Ok(cached.hash);
+        if let Some(hash) = cached_hash(&view.shared.read(), revision) {
+            return Ok(hash);
         }
         let pin = view.pin();
         let compacted = pin.compact_revision.0;
@@ -124,6 +118,11 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError
             });
         }
     }
+}
+
+fn cached_hash(state: &State, revision: i64) -> Option<HashKv> {
+    let mut hashes = state.hashes.iter().map(|cached| cached.hash);
+    hashes.find(|hash| hash.hash_revision.0 == revision)
 }
 
 fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<u32> {

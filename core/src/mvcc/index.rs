@@ -187,13 +187,10 @@ impl Index {
         (from.leaf..self.leaves.len().min(to.leaf + 1)).map(move |number| {
             let leaf = &self.leaves[number];
             let start = if number == from.leaf { from.row } else { 0 };
-            let end = if number == to.leaf {
-                to.row
-            } else {
-                leaf.rows.len()
-            };
+            let len = leaf.rows.len();
+            let end = if number == to.leaf { to.row } else { len };
             let rows = &leaf.rows[start..end.max(start)];
-            let whole = rows.len() == leaf.rows.len();
+            let whole = rows.len() == len;
             LeafPart {
                 rows,
                 main_max: leaf.main_max,
@@ -300,11 +297,7 @@ impl Index {
             leaf.abbrevs.memory_bytes() + leaf.rows.capacity() * size_of::<Location>()
         };
         let leaves: usize = self.leaves.iter().map(leaf_bytes).sum();
-        let separators: usize = self
-            .separators
-            .iter()
-            .map(|separator| separator.len())
-            .sum();
+        let separators: usize = self.separators.iter().map(|it| it.len()).sum();
         let top = size_of::<Box<[u8]>>() + size_of::<Leaf>() + size_of::<u32>();
         leaves + separators + self.separator_abbrevs.memory_bytes() + self.leaves.capacity() * top
     }
@@ -442,10 +435,8 @@ impl Leaf {
     fn find(&self, arena: &Arena, key: &[u8]) -> Result<usize, usize> {
         let equal = self.abbrevs.search(key);
         let start = equal.start;
-        match self.rows[equal].binary_search_by(|row| arena.key(*row).cmp(key)) {
-            Ok(row) => Ok(start + row),
-            Err(row) => Err(start + row),
-        }
+        let found = self.rows[equal].binary_search_by(|row| arena.key(*row).cmp(key));
+        found.map(|row| start + row).map_err(|row| start + row)
     }
 
     fn insert(&mut self, arena: &Arena, at: usize, key: &[u8], row: Location) {

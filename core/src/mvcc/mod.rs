@@ -43,7 +43,6 @@ mod state;
 mod store;
 mod stored_record;
 mod streaming;
-pub use crate::compat::mvcc::*;
 #[cfg(test)]
 mod tests;
 mod training;
@@ -54,6 +53,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::types::Revision;
 
+pub use crate::compat::mvcc::*;
 pub(crate) use backing_file::BackingFile;
 pub use compressor::{COMPRESSION_BACKLOG_BYTES_MAX, Compressor};
 pub use counts::Counts;
@@ -99,7 +99,7 @@ pub(crate) fn is_key_value(encoded: &[u8]) -> bool {
 }
 
 /// Returns a response header with only the revision set.
-fn header(revision: i64) -> pb::ResponseHeader {
+pub(crate) fn header(revision: i64) -> pb::ResponseHeader {
     pb::ResponseHeader {
         revision,
         ..pb::ResponseHeader::default()

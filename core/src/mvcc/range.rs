@@ -128,9 +128,8 @@ pub(super) fn range(
     shared: &Shared,
     current: Option<i64>,
     request: &pb::RangeRequest,
-    total: TotalCount,
 ) -> Result<pb::RangeResponse, RequestError> {
-    list(shared, current, request, total).map(Listing::into_response)
+    list(shared, current, request, TotalCount::Exact).map(Listing::into_response)
 }
 
 /// Executes a range request like [`range`], but returns the rows undecoded. Values are decompressed
@@ -256,29 +255,19 @@ fn filter_and_sort(records: Vec<StoredRecord>, request: &pb::RangeRequest) -> Ve
     let mut candidates: Vec<_> = records.into_iter().map(to_candidate).collect();
     filter(&mut candidates, request);
     sort(&mut candidates, request);
-    candidates
-        .into_iter()
-        .map(|candidates| candidates.record)
-        .collect()
+    candidates.into_iter().map(|it| it.record).collect()
 }
 
 fn filter(candidates: &mut Vec<Candidate>, request: &pb::RangeRequest) {
     if !has_filters(request) {
         return;
     }
-    let within = |number: i64, min: i64, max: i64| {
-        (max == 0 || number <= max) && (min == 0 || number >= min)
-    };
+    // A bound of 0 is no bound.
+    let within = |number, (min, max)| (max == 0 || number <= max) && (min == 0 || number >= min);
+    let modified = (request.min_mod_revision, request.max_mod_revision);
+    let created = (request.min_create_revision, request.max_create_revision);
     candidates.retain(|Candidate { kv, .. }| {
-        within(
-            kv.mod_revision,
-            request.min_mod_revision,
-            request.max_mod_revision,
-        ) && within(
-            kv.create_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        )
+        within(kv.mod_revision, modified) && within(kv.create_revision, created)
     });
 }
 

@@ -62,12 +62,8 @@ impl Store {
         scheduled: Option<Revision>,
         finished: Option<Revision>,
     ) -> Result<Restored, RestoreError<E>> {
-        Self::restore_from(
-            &BackingFile::new("the checkpoint", None),
-            rows,
-            scheduled,
-            finished,
-        )
+        let source = BackingFile::new("the checkpoint", None);
+        Self::restore_from(&source, rows, scheduled, finished)
     }
 
     /// Like [`Self::restore`], for rows that are slices of the mapped file `source`.
@@ -134,12 +130,7 @@ impl Store {
 
 /// Appends a row to the arena. If `source` is given, the value stays in that file.
 fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Location {
-    let new = NewRow {
-        previous: Location::NONE,
-        main: row.main,
-        sub: row.sub,
-        tombstone: row.tombstone,
-    };
+    let new = NewRow::new(Location::NONE, (row.main, row.sub), row.tombstone);
     let encoded = &row.key_value;
     if let Some(record) = source.and_then(|source| StoredRecord::file_backed(encoded, source)) {
         return arena.append_stored(Lane::New, new, record);
@@ -187,12 +178,8 @@ impl UnsortedRows {
     fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
         for sortable in &mut self.rows[..self.outdated] {
-            *sortable = SortableRow::new(
-                arena.key(sortable.row),
-                prefix_len,
-                sortable.main,
-                sortable.row,
-            );
+            let SortableRow { main, row, .. } = *sortable;
+            *sortable = SortableRow::new(arena.key(row), prefix_len, main, row);
         }
         (self.rows, prefix_len)
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use bytes::Bytes;
+use quorate_proto::mvccpb::KeyValue;
 
 use super::HashKv;
 use super::arena::{Arena, Lane, Location, NewRow};
@@ -116,6 +117,14 @@ impl Shared {
         self.state.write().expect("no writer has panicked")
     }
 
+    /// Returns the current version of `key`, decoded after the lock is released.
+    pub(super) fn get(&self, key: &[u8]) -> Option<KeyValue> {
+        let state = self.read();
+        let found = state.find(key, state.revision);
+        drop(state);
+        found.map(StoredRecord::decode)
+    }
+
     /// Publishes the current and compact revisions to lock-free readers. Call it under the write
     /// lock.
     pub(super) fn publish(&self, state: &State) {
@@ -134,12 +143,8 @@ impl Shared {
     /// Prevents compaction from removing the rows that are visible at `revision`. Call it under the
     /// read lock, so that no compaction step is running.
     pub(super) fn pin(&self, revision: i64) {
-        *self
-            .pins
-            .write()
-            .expect("the pins lock is never poisoned")
-            .entry(revision)
-            .or_default() += 1;
+        let mut pins = self.pins.write().expect("the pins lock is never poisoned");
+        *pins.entry(revision).or_default() += 1;
     }
 
     pub(super) fn unpin(&self, revision: i64) {
@@ -151,13 +156,10 @@ impl Shared {
         }
     }
 
-    /// Returns the lowest pinned revision. Call it under the write lock.
-    pub(super) fn lowest_pin(&self) -> Option<i64> {
-        self.pins
-            .read()
-            .expect("the pins lock is never poisoned")
-            .first_key_value()
-            .map(|(revision, _)| *revision)
+    /// Whether a reader has pinned a revision below `revision`. Call it under the write lock.
+    pub(super) fn is_pinned_below(&self, revision: i64) -> bool {
+        let pins = self.pins.read().expect("the pins lock is never poisoned");
+        pins.keys().next().is_some_and(|lowest| *lowest < revision)
     }
 }
 
@@ -360,33 +362,28 @@ impl State {
     /// Returns the revisions and version for a put of `key` at revision `main`, and the key's
     /// current lease.
     pub(super) fn next_metadata(&self, key: &[u8], main: i64) -> (Fields, i64) {
-        let newest = self
-            .index
-            .find(&self.arena, key)
-            .map_or(Location::NONE, |position| self.index.row(position));
+        let found = self.index.find(&self.arena, key);
+        let newest = found.map_or(Location::NONE, |position| self.index.row(position));
         self.metadata_after(newest, main)
     }
 
     fn metadata_after(&self, newest: Location, main: i64) -> (Fields, i64) {
-        if newest.is_tombstone() {
-            return (
-                Fields {
-                    create: main,
-                    modified: main,
-                    version: 1,
-                    ..Fields::default()
-                },
-                0,
-            );
-        }
-        let old = self.arena.metadata(newest);
-        let new = Fields {
-            create: old.create,
-            modified: main,
-            version: old.version + 1,
-            ..Fields::default()
+        // A key that does not exist is created at `main`, with version 1 and no previous lease.
+        let (create, version, lease) = if newest.is_tombstone() {
+            (main, 0, 0)
+        } else {
+            let old = self.arena.metadata(newest);
+            (old.create, old.version, old.lease)
         };
-        (new, old.lease)
+        (
+            Fields {
+                create,
+                modified: main,
+                version: version + 1,
+                ..Fields::default()
+            },
+            lease,
+        )
     }
 
     /// Appends a new version of `key`, and returns its previous lease.
@@ -401,12 +398,7 @@ impl State {
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
         let (mut metadata, old_lease) = self.metadata_after(newest, revision.0);
         metadata.lease = lease;
-        let row = NewRow {
-            previous: newest,
-            main: revision.0,
-            sub: revision.1,
-            tombstone: false,
-        };
+        let row = NewRow::new(newest, revision, false);
         let len_max = record::len_max(key, value);
         let location = self.arena.append(Lane::New, row, len_max, |out| {
             record::encode(out, key, &metadata, value)
@@ -419,12 +411,7 @@ impl State {
     pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: StoredRecord) {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
-        let row = NewRow {
-            previous: newest,
-            main: revision.0,
-            sub: revision.1,
-            tombstone: false,
-        };
+        let row = NewRow::new(newest, revision, false);
         let location = self.arena.append_stored(Lane::New, row, record);
         self.link(found, key, revision, location);
     }
@@ -439,12 +426,7 @@ impl State {
             Ok(newest),
             "only the newest row can be deleted"
         );
-        let row = NewRow {
-            previous: newest,
-            main: revision.0,
-            sub: revision.1,
-            tombstone: true,
-        };
+        let row = NewRow::new(newest, revision, true);
         let len_max = record::len_max(key, &[]);
         let location = self.arena.append(Lane::New, row, len_max, |out| {
             record::encode_tombstone(out, key)

@@ -12,7 +12,7 @@ use super::backing_file::BackingFile;
 use super::compact::CompactionJob;
 use super::counts::Counts;
 use super::index::PREFETCHED_KEYS;
-use super::range::{self, TotalCount};
+use super::range;
 use super::record::Fields;
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
@@ -99,11 +99,7 @@ impl Store {
 
     /// Returns the current version of `key`, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
-        let found = {
-            let state = self.shared.read();
-            state.find(key, state.revision)
-        };
-        found.map(StoredRecord::decode)
+        self.shared.get(key)
     }
 
     /// Declares that the values of subsequent puts are slices of the mapped file `source`, so that
@@ -218,12 +214,7 @@ impl<'a> WriteTxn<'a> {
     pub fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         self.guard = None;
         self.txn_counts.ranges += 1;
-        range::range(
-            self.shared,
-            Some(self.revision().0),
-            request,
-            TotalCount::Exact,
-        )
+        range::range(self.shared, Some(self.revision().0), request)
     }
 
     /// Writes a key, and returns its previous lease, or 0 if it had none.

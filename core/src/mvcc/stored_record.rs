@@ -191,11 +191,7 @@ impl<'a> OutOfLineParts<'a> {
             value_len,
             delta,
             tail,
-            checksum: u32::from_le_bytes(
-                trailer[1..]
-                    .try_into()
-                    .expect("the trailer ends with a 4-byte checksum"),
-            ),
+            checksum: u32::from_le_bytes(trailer[1..].try_into().expect("four bytes")),
         }
     }
 

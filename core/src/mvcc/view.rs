@@ -39,11 +39,7 @@ impl View {
 
     /// Returns the current version of `key`, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
-        let found = {
-            let state = self.shared.read();
-            state.find(key, state.revision)
-        };
-        found.map(StoredRecord::decode)
+        self.shared.get(key)
     }
 
     /// Returns the version of `key` just before `revision`, for a watch's `prev_kv`. Returns `None`
@@ -61,7 +57,7 @@ impl View {
 
     /// Executes a range request, with all of etcd's options. Only the header's revision is set.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
-        range::range(&self.shared, None, request, TotalCount::Exact)
+        range::range(&self.shared, None, request)
     }
 
     /// Executes a range request like [`Self::range`], but defers decompressing and encoding the
@@ -93,12 +89,8 @@ impl View {
         }
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
-            let response = range::range(
-                &self.shared,
-                Some(revision),
-                range_of(operation),
-                TotalCount::Exact,
-            )?;
+            let request = range_of(operation);
+            let response = range::range(&self.shared, Some(revision), request)?;
             responses.push(pb::ResponseOp {
                 response: Some(response_op::Response::ResponseRange(response)),
             });
@@ -157,21 +149,14 @@ impl View {
     /// lock.
     pub fn first_unindexed(&self) -> Option<Revision> {
         let state = self.shared.read();
-        let rows = rows(
-            &state,
-            (state.compacted, 0),
-            (state.revision + 1, 0),
-            usize::MAX,
-        );
+        let rows = committed_rows(&state, (state.compacted, 0), usize::MAX);
         let is_unindexed = |row: &&StoredRow| state.index.find(&state.arena, row.key()).is_err();
         rows.iter().find(is_unindexed).map(|row| Revision(row.main))
     }
 
     /// Like [`Self::history`], but does not decompress the rows.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Vec<StoredRow> {
-        let state = self.shared.read();
-        let to = (state.revision + 1, 0);
-        rows(&state, from, to, limit)
+        committed_rows(&self.shared.read(), from, limit)
     }
 
     /// Returns whether any value was ever compressed or file-backed. Reading such a value takes a
@@ -340,7 +325,8 @@ fn decode_rows(rows: Vec<StoredRow>) -> Vec<Row> {
     rows.into_iter().map(Row::from).collect()
 }
 
-fn rows(state: &State, from: (i64, i64), to: (i64, i64), limit: usize) -> Vec<StoredRow> {
+/// Returns up to `limit` rows from `from` on, excluding those of an unfinished transaction.
+fn committed_rows(state: &State, from: (i64, i64), limit: usize) -> Vec<StoredRow> {
     let position = state.history.seek(&state.arena, from);
     let row_of = |location| {
         let (main, sub) = state.arena.revision(location);
@@ -351,13 +337,8 @@ fn rows(state: &State, from: (i64, i64), to: (i64, i64), limit: usize) -> Vec<St
             record: state.arena.share(location),
         }
     };
-    state
-        .history
-        .iter(position)
-        .take(limit)
-        .map(row_of)
-        .take_while(|row| (row.main, row.sub) < to)
-        .collect()
+    let rows = state.history.iter(position).take(limit).map(row_of);
+    rows.take_while(|row| row.main <= state.revision).collect()
 }
 
 fn range_of(operation: &pb::RequestOp) -> &pb::RangeRequest {

@@ -18,7 +18,10 @@ use std::ops::Range;
 pub(super) const LENGTH_BYTES: usize = 8;
 
 /// The unit of atomic disk writes: a power loss keeps or drops whole sectors.
-pub(super) const SECTOR_BYTES: usize = 512;
+const SECTOR_BYTES: usize = 512;
+
+/// A block of the zeros that fill a segment after its last frame.
+pub(super) static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// The bits of a length word that hold the record length.
 const RECORD_LENGTH_MASK: u64 = (1 << 56) - 1;

@@ -43,11 +43,11 @@ mod recover;
 mod scan;
 pub(crate) mod segment;
 mod skip;
-pub use crate::compat::wal::*;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub use crate::compat::wal::*;
 pub(crate) use closed::{ClosedSegment, closed_segments, entries_in};
 pub use error::{Damage, WalError};
 pub use recover::{Recovered, Repair, exists, recover};

@@ -237,10 +237,8 @@ pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(RecordBody,
     }
     let data = record.data.unwrap_or_default();
     let Some(checksum) = checksum else {
-        return Err(Mismatch::new(
-            "a CRC record",
-            format!("a record of type {}", record.r#type),
-        ));
+        let found = format!("a record of type {}", record.r#type);
+        return Err(Mismatch::new("a CRC record", found));
     };
     let (next, stored) = (crc32c::crc32c_append(checksum, &data), record.crc);
     failpoint!(ChecksumIgnored if next != stored => let stored = next);
@@ -254,10 +252,8 @@ pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(RecordBody,
         walpb::Record::STATE => RecordBody::State(decode_state(&data)?),
         walpb::Record::SNAPSHOT => RecordBody::Snapshot(decode_snapshot(&data)?),
         other => {
-            return Err(Mismatch::new(
-                "a record of a known type",
-                format!("type {other}"),
-            ));
+            let found = format!("type {other}");
+            return Err(Mismatch::new("a record of a known type", found));
         }
     };
     Ok((content, next))
@@ -289,16 +285,12 @@ fn decode_entry(data: Bytes) -> Result<Entry, Mismatch> {
         .kind()
         .map_err(|error| Mismatch::new("an entry of a known type", error.to_string()))?;
     if entry.term == 0 || entry.index == 0 {
-        return Err(Mismatch::new(
-            "an entry with a term and an index",
-            format!("term {} index {}", entry.term, entry.index),
-        ));
+        let found = format!("term {} index {}", entry.term, entry.index);
+        return Err(Mismatch::new("an entry with a term and an index", found));
     }
     if kind != EntryType::EntryNormal && entry.data.is_none() {
-        return Err(Mismatch::new(
-            "a conf change",
-            format!("no data in entry {}", entry.index),
-        ));
+        let found = format!("no data in entry {}", entry.index);
+        return Err(Mismatch::new("a conf change", found));
     }
     Ok(entry)
 }
@@ -307,9 +299,10 @@ fn decode_state(data: &[u8]) -> Result<HardState, Mismatch> {
     let state = HardState::decode(data)
         .map_err(|error| Mismatch::new("a hard state", error.to_string()))?;
     if FieldBuffer::state(&state).bytes() != data || state.term == 0 {
+        let found = format!("{state:?}");
         return Err(Mismatch::new(
             "a hard state with a term and no other fields",
-            format!("{state:?}"),
+            found,
         ));
     }
     Ok(state)

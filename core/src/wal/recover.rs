@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb;
 use quorate_proto::raftpb::{Entry, HardState};
 
 use super::error::WalError;
-use super::frame;
+use super::frame::{self, ZEROS};
 use super::record::{Encoder, Mismatch};
 use super::scan::{Scan, Tail};
 use super::segment::{self, Segment};
@@ -58,10 +58,8 @@ pub struct Repair {
 
 /// Whether the WAL directory contains at least one segment.
 pub fn exists<D: Disk>(disk: &D, options: &Options) -> Result<bool, WalError> {
-    Ok(disk
-        .list(&options.directory)?
-        .iter()
-        .any(|name| segment::parse_name(name).is_some()))
+    let names = disk.list(&options.directory)?;
+    Ok(names.iter().any(|name| segment::parse_name(name).is_some()))
 }
 
 /// Opens the WAL: validates every segment, selects the snapshot to start from, and truncates a torn
@@ -85,14 +83,9 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     // A missing segment matters only if the ones after it are not enough to recover from.
     let snapshots = choose_snapshots(&mut scan, first)
         .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
-    let begin = snapshots
-        .last()
-        .expect("at least one snapshot record was chosen")
-        .index;
+    let begin = snapshots.last().expect("a snapshot was chosen").index;
     let kept = scan.take_entries_after(begin);
-    let metadata = scan
-        .metadata
-        .expect("every segment header contains metadata");
+    let metadata = scan.metadata.expect("every segment has metadata");
     let identity = etcdserverpb::Metadata::decode(metadata.clone())
         .map_err(|error| Mismatch::new("metadata", error.to_string()).at(&last.path, 0))?;
 
@@ -104,9 +97,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     }
     let repair = repair_tail(&mut disk, &options, last, tail)?;
     make_durable(&mut disk, &options, last, scan.crc_offset)?;
-    let checksum = scan
-        .checksum
-        .expect("every segment starts with a CRC record");
+    let checksum = scan.checksum.expect("every segment has a CRC record");
     let mut wal = Wal {
         disk,
         options,
@@ -144,10 +135,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
 /// Scans all segments, oldest first.
 fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail), WalError> {
     let mut scan = Scan::default();
-    let mut tail = Tail {
-        length: 0,
-        torn: None,
-    };
+    let mut tail = Tail::default();
     let count = segments.len();
     for at in 0..count {
         if at > 0 && is_gap(&segments[at - 1], &segments[at]) {
@@ -189,14 +177,7 @@ fn open_segments<D: Disk>(
             return Err(Mismatch::new(expected, "a duplicate").at(&path, 0));
         }
         let file = disk.open(&path)?;
-        segments.push(Segment {
-            sequence,
-            first,
-            path,
-            file,
-            length: 0,
-            cached: None,
-        });
+        segments.push(Segment::new(sequence, first, path, file, 0));
     }
     Ok(segments)
 }
@@ -351,7 +332,6 @@ fn save_broken_copy<D: Disk>(
 }
 
 fn zero<F: DiskFile>(file: &mut F, from: u64, to: u64) -> Result<(), WalError> {
-    static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut offset = from;
     while offset < to {
         let bytes = (to - offset).min(ZEROS.len() as u64);

@@ -8,7 +8,7 @@ use quorate_proto::raftpb::{Entry, HardState};
 use quorate_proto::walpb;
 
 use super::error::WalError;
-use super::frame::{self, ParsedFrame};
+use super::frame::{self, ParsedFrame, ZEROS};
 use super::log::{EntryIndex, Misplaced, Position};
 use super::record::{self, Mismatch, RecordBody};
 use crate::disk;
@@ -58,7 +58,7 @@ pub(super) struct PendingSnapshot {
 }
 
 /// Describes the end of a segment's data.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tail {
     /// The total size of the valid frames in bytes.
     pub(super) length: u64,
@@ -101,18 +101,16 @@ impl Scan {
             frames,
             end,
         } = self.walk(sequence, content);
+        let length = offset as u64;
         let is_clean = matches!(end, WalkEnd::Clean) && is_zero_from(content, offset);
         let bytes = content.bytes();
         let mismatch = match end {
-            WalkEnd::Damaged(mismatch) => return Err(mismatch.at(path, offset as u64)),
+            WalkEnd::Damaged(mismatch) => return Err(mismatch.at(path, length)),
             _ if frames < HEADER_FRAMES => {
                 Mismatch::new("a complete segment header", "the end of the data")
             }
             WalkEnd::Clean if is_clean => {
-                return Ok(Tail {
-                    length: offset as u64,
-                    torn: None,
-                });
+                return Ok(Tail { length, torn: None });
             }
             WalkEnd::Clean => {
                 Mismatch::new("a frame (more data follows)", "a frame length of zero")
@@ -120,23 +118,20 @@ impl Scan {
             WalkEnd::Torn(mismatch) => mismatch,
         };
         if !is_last || frames < HEADER_FRAMES {
-            return Err(mismatch.at(path, offset as u64));
+            return Err(mismatch.at(path, length));
         }
         if let Some(crc_offset) = find_crc_record(bytes, offset) {
             let found = format!(
                 "{} (the CRC record at offset {crc_offset} proves that this data had been fsynced)",
                 mismatch.found
             );
-            return Err(Mismatch { found, ..mismatch }.at(path, offset as u64));
+            return Err(Mismatch { found, ..mismatch }.at(path, length));
         }
         let torn = Some(format!(
             "expected {}, found {}",
             mismatch.expected, mismatch.found
         ));
-        Ok(Tail {
-            length: offset as u64,
-            torn,
-        })
+        Ok(Tail { length, torn })
     }
 
     /// Continues after a missing segment, as if the earlier ones had been purged. The segments
@@ -302,18 +297,10 @@ impl Scan {
     /// ones.
     fn commit_pending(&mut self) {
         let commit = self.hard_state.commit;
-        let Some(at) = self
-            .pending
-            .iter()
-            .rposition(|pending| pending.index.0 <= commit)
-        else {
+        let Some(at) = self.pending.iter().rposition(|it| it.index.0 <= commit) else {
             return;
         };
-        let pending = self
-            .pending
-            .drain(..=at)
-            .next_back()
-            .expect("the drained range is not empty");
+        let pending = self.pending.drain(..=at).next_back().expect("not empty");
         if pending.log_before.is_none() {
             self.log.restart(pending.index, pending.term);
         }
@@ -329,11 +316,7 @@ impl Scan {
             pending.log_before.is_some() || Some(pending.position) == last
         };
         let at = self.pending.iter().position(unfinished)?;
-        let pending = self
-            .pending
-            .drain(at..)
-            .next()
-            .expect("the drained range is not empty");
+        let pending = self.pending.drain(at..).next().expect("not empty");
         if let Some(before) = pending.log_before {
             self.log = before;
         }
@@ -347,11 +330,7 @@ impl Scan {
     /// Uses the index of the next entry to decide whether the writer continued from a pending
     /// snapshot or abandoned it.
     fn resolve_pending(&mut self, index: Index) {
-        if self
-            .pending
-            .iter()
-            .any(|pending| pending.log_before.is_some())
-        {
+        if self.pending.iter().any(|it| it.log_before.is_some()) {
             return;
         }
         let ahead = index > self.log.last().next();
@@ -392,7 +371,6 @@ impl Scan {
 
 /// Whether all bytes from `offset` to the end of the file are zero.
 fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
-    static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
     let bytes = content.bytes().clone();
     bytes[offset..].chunks(ZEROS.len()).all(|part| {
         content.on_read(part.len());
@@ -404,13 +382,21 @@ fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
 /// matching checksum. The writer emits a CRC record only after syncing all earlier data.
 fn find_crc_record(bytes: &Bytes, bad: usize) -> Option<usize> {
     let end = frame::content_end(bytes);
-    (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES).find(|&offset| {
-        // A CRC record is 4 to 8 bytes long, so the first length byte rules out most offsets.
-        (4..=8).contains(&bytes[offset]) && {
-            let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) else { return false };
-            let Ok((RecordBody::Crc(crc), _)) = record::decode(bytes.slice(record), None) else { return false };
-            let ParsedFrame::Frame { record, .. } = frame::read(bytes, next) else { return false };
-            matches!(record::decode(bytes.slice(record), Some(crc)), Ok((content, _)) if !matches!(content, RecordBody::Crc(_)))
+    let mut offsets = (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES);
+    // A CRC record is 4 to 8 bytes long, so the first length byte rules out most offsets.
+    offsets.find(|&offset| (4..=8).contains(&bytes[offset]) && starts_batch(bytes, offset))
+}
+
+/// Whether a CRC record is at `offset`, and a valid record of another type follows it.
+fn starts_batch(bytes: &Bytes, offset: usize) -> bool {
+    let decode_at = |offset, checksum| match frame::read(bytes, offset) {
+        ParsedFrame::Frame { record, next } => {
+            Some((record::decode(bytes.slice(record), checksum).ok()?.0, next))
         }
-    })
+        _ => None,
+    };
+    let Some((RecordBody::Crc(crc), next)) = decode_at(offset, None) else {
+        return false;
+    };
+    decode_at(next, Some(crc)).is_some_and(|(body, _)| !matches!(body, RecordBody::Crc(_)))
 }

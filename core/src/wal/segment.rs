@@ -27,6 +27,17 @@ pub(crate) struct Segment<F> {
 }
 
 impl<F: DiskFile> Segment<F> {
+    pub(super) fn new(sequence: u64, first: Index, path: String, file: F, length: u64) -> Self {
+        Self {
+            sequence,
+            first,
+            path,
+            file,
+            length,
+            cached: None,
+        }
+    }
+
     /// Returns the written part of the segment, zero-copy if the disk supports memory maps.
     pub(super) fn content(&mut self) -> Result<Bytes, DiskError> {
         let length = usize::try_from(self.length).expect("a segment fits the address space");

@@ -154,14 +154,7 @@ impl<D: Disk> Wal<D> {
         log.begin_after(Index(0), Term(0));
         let length = encoder.frames().len() as u64;
         encoder.clear();
-        let segment = Segment {
-            sequence: 0,
-            first: Index(0),
-            path,
-            file,
-            length,
-            cached: None,
-        };
+        let segment = Segment::new(0, Index(0), path, file, length);
         Ok(Self {
             disk,
             options,
@@ -436,14 +429,8 @@ impl<D: Disk> Wal<D> {
         self.encoder.clear();
         self.crc_due = false;
         self.header_bytes = length;
-        self.segments.push(Segment {
-            sequence,
-            first,
-            path,
-            file,
-            length,
-            cached: None,
-        });
+        let segment = Segment::new(sequence, first, path, file, length);
+        self.segments.push(segment);
         Ok(())
     }
 

@@ -117,8 +117,7 @@ impl Hub {
         };
         let affected: Vec<_> = (self.watchers.iter())
             .filter(|(_, watcher)| {
-                matches!(watcher.state, WatchState::Live(_))
-                    && watcher.first_revision.max(dispatched + 1) < compacted
+                watcher.is_live() && watcher.first_revision.max(dispatched + 1) < compacted
             })
             .map(|(key, watcher)| (*key, next(watcher)))
             .collect();

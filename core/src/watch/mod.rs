@@ -33,10 +33,9 @@ mod events;
 mod model;
 mod ranges;
 mod stream;
-pub use crate::compat::watch::*;
 #[cfg(test)]
 mod tests;
-pub(crate) mod watcher;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -46,9 +45,10 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 use crate::error::RequestError;
 use crate::museum::failpoint;
-use crate::mvcc::{Pin, StoredRow, View};
+use crate::mvcc::{Pin, StoredRow, View, header};
 use crate::types::Time;
 
+pub use crate::compat::watch::*;
 use events::EventCache;
 use ranges::{KeyRange, WatcherIndex};
 use stream::{QueueItem, Stream};
@@ -152,10 +152,8 @@ impl Hub {
         let interval = self.config.progress_interval;
         let jitter_max = u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX);
         let jitter = splitmix64(self.config.seed ^ splitmix64(id.0)) % jitter_max;
-        self.streams.insert(
-            id,
-            Stream::new(now, interval + Duration::from_nanos(jitter)),
-        );
+        let stream = Stream::new(now, interval + Duration::from_nanos(jitter));
+        self.streams.insert(id, stream);
         id
     }
 
@@ -210,15 +208,9 @@ impl Hub {
         if request.start_revision < 0 {
             return self.reject(id, COMPACTED, view);
         }
-        self.reject(
-            id,
-            &format!(
-                "rpc error: code = {:?} desc = {}",
-                error.code(),
-                error.message()
-            ),
-            view,
-        );
+        let (code, message) = (error.code(), error.message());
+        let reason = format!("rpc error: code = {code:?} desc = {message}");
+        self.reject(id, &reason, view);
     }
 
     /// Dispatches new revisions to live watchers and fires expired progress timers. Call this when
@@ -289,11 +281,11 @@ impl Hub {
     pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
         let stream = self.streams.get(&id).filter(|it| it.fragments.is_empty())?;
         let watcher = &self.watchers[stream.watches.get(&watch_id)?];
-        let is_live = matches!(watcher.state, WatchState::Live(_));
+
         let next_undispatched = watcher.first_revision.max(self.revision + 1);
         watcher
             .next_revision()
-            .or(is_live.then_some(next_undispatched))
+            .or(watcher.is_live().then_some(next_undispatched))
     }
 
     /// Checks the hub's invariants, and panics with the name of the first one that is violated.
@@ -335,11 +327,7 @@ impl Hub {
         assert_eq!(self.compacted, compacted, "compacted_watchers_are_counted");
         assert_eq!(self.pending, pending, "pending_events_are_counted");
         assert_eq!(self.index.len(), live, "live_watchers_are_indexed");
-        let watches: usize = self
-            .streams
-            .values()
-            .map(|stream| stream.watches.len())
-            .sum();
+        let watches: usize = self.streams.values().map(|it| it.watches.len()).sum();
         assert_eq!(self.watchers.len(), watches, "watchers_belong_to_streams");
     }
 
@@ -397,20 +385,10 @@ impl Hub {
         self.dispatch_new_revisions(view);
         failpoint!(hook watch::send_early_progress(self, id, view));
         let stream = &self.streams[&id];
-        let is_synced = |key: &WatcherKey| {
-            let watcher = &self.watchers[key];
-            matches!(watcher.state, WatchState::Live(_))
-                && watcher.can_report_progress(self.revision)
-        };
+        let is_synced = |key: &WatcherKey| self.watchers[key].can_report_progress(self.revision);
         let all_synced = !stream.watches.is_empty() && stream.watches.values().all(is_synced);
         if all_synced && stream.queued_responses() < QUEUED_RESPONSES_MAX {
-            self.enqueue(
-                id,
-                QueueItem::Progress {
-                    watcher: None,
-                    revision: self.revision,
-                },
-            );
+            self.enqueue_progress(id, None);
         }
     }
 
@@ -447,17 +425,10 @@ impl Hub {
             if !watcher.progress_notify {
                 continue;
             }
-            let is_synced = matches!(watcher.state, WatchState::Live(_))
-                && watcher.can_report_progress(self.revision);
+            let is_synced = watcher.can_report_progress(self.revision);
             let quiet = std::mem::replace(&mut watcher.idle, true);
             if is_synced && quiet && !std::mem::replace(&mut watcher.progress_queued, true) {
-                self.enqueue(
-                    id,
-                    QueueItem::Progress {
-                        watcher: Some(key),
-                        revision: self.revision,
-                    },
-                );
+                self.enqueue_progress(id, Some(key));
             }
         }
         self.schedule_tick(now, id);
@@ -472,6 +443,12 @@ impl Hub {
         }
         self.compacted -= usize::from(matches!(watcher.state, WatchState::Compacted));
         watcher
+    }
+
+    /// Queues a progress notification for `watcher`, or for the whole stream if it is `None`.
+    fn enqueue_progress(&mut self, id: StreamId, watcher: Option<WatcherKey>) {
+        let revision = self.revision;
+        self.enqueue(id, QueueItem::Progress { watcher, revision });
     }
 
     fn enqueue(&mut self, id: StreamId, item: QueueItem) {
@@ -494,12 +471,8 @@ impl Hub {
 
 /// Returns a response without events or flags. On its own, this is a progress notification.
 pub(crate) fn watch_response(watch_id: i64, revision: i64) -> pb::WatchResponse {
-    let header = pb::ResponseHeader {
-        revision,
-        ..pb::ResponseHeader::default()
-    };
     pb::WatchResponse {
-        header: Some(header),
+        header: Some(header(revision)),
         watch_id,
         ..pb::WatchResponse::default()
     }

@@ -37,12 +37,12 @@ pub(crate) struct Watcher {
     /// Whether the stream's queue has an item for this watcher. Always true while there is
     /// something to send.
     pub(super) queued: bool,
-    pub(crate) state: WatchState,
+    pub(super) state: WatchState,
 }
 
 /// The delivery state of a watcher.
 #[derive(Debug)]
-pub(crate) enum WatchState {
+pub(super) enum WatchState {
     /// The watcher is in the key index, and has been sent everything up to the hub's revision
     /// except these pending events.
     Live(VecDeque<PendingEvent>),
@@ -56,7 +56,7 @@ pub(crate) enum WatchState {
 
 /// A reference to a cached event that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingEvent {
+pub(super) struct PendingEvent {
     pub(super) main: i64,
     /// The event's sequence number in the hub's event cache.
     pub(super) number: u64,
@@ -95,10 +95,15 @@ impl Watcher {
         }
     }
 
-    /// Whether `revision` is high enough to be reported to this watcher in a progress notification.
+    pub(crate) fn is_live(&self) -> bool {
+        matches!(self.state, WatchState::Live(_))
+    }
+
+    /// Whether the watcher is live, and `revision` is high enough to be reported to it as progress.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
-        failpoint!(ProgressBeforeStart if revision < self.progress_min => return true);
-        self.progress_min <= revision
+        let is_reached = self.progress_min <= revision;
+        failpoint!(ProgressBeforeStart if self.is_live() && !is_reached => return true);
+        self.is_live() && is_reached
     }
 
     /// Whether the watch's filters allow a delete event (`tombstone`) or a put event.

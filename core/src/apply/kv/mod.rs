@@ -19,7 +19,7 @@ use quorate_proto::mvccpb::KeyValue;
 use crate::error::RequestError;
 use crate::lease::Lessor;
 use crate::museum::failpoint;
-use crate::mvcc::{Store, WriteTxn};
+use crate::mvcc::{Store, WriteTxn, header};
 use crate::types::{LeaseId, Revision};
 
 /// Whether a client of this member is waiting for the response to a request.
@@ -73,7 +73,7 @@ pub fn txn(
     let mut txn = store.begin();
     let mut response = execute(&mut txn, lessor, &branch, response_mode)?;
     let revision = txn.end();
-    response.header = Some(header(revision));
+    response.header = Some(header(revision.0));
     Ok(response)
 }
 
@@ -85,7 +85,7 @@ pub fn compact(
 ) -> Result<pb::CompactionResponse, RequestError> {
     store.compact(Revision(request.revision))?;
     Ok(pb::CompactionResponse {
-        header: Some(header(store.revision())),
+        header: Some(header(store.revision().0)),
     })
 }
 
@@ -156,7 +156,7 @@ fn put_in_txn(
         lessor.attach(lease, &request.key);
     }
     pb::PutResponse {
-        header: Some(header(txn.revision())),
+        header: Some(header(txn.revision().0)),
         prev_kv: previous.filter(|_| request.prev_kv),
     }
 }
@@ -180,7 +180,7 @@ fn delete_range_in_txn(
         detach(lessor, lease, key)
     });
     Ok(pb::DeleteRangeResponse {
-        header: Some(header(txn.revision())),
+        header: Some(header(txn.revision().0)),
         deleted,
         prev_kvs,
     })
@@ -247,7 +247,7 @@ fn execute(
         let response =
             match operation {
                 Operation::Range(_) if response_mode == ResponseMode::Unwanted => {
-                    let header = Some(header(txn.revision()));
+                    let header = Some(header(txn.revision().0));
                     Response::ResponseRange(pb::RangeResponse {
                         header,
                         ..pb::RangeResponse::default()
@@ -276,7 +276,7 @@ fn execute(
     }
     // Nested responses keep revision 0. `txn` sets the revision of the outermost response.
     Ok(pb::TxnResponse {
-        header: Some(header(Revision(0))),
+        header: Some(header(0)),
         succeeded: branch.succeeded,
         responses,
     })
@@ -285,12 +285,5 @@ fn execute(
 fn detach(lessor: &mut Lessor, lease: LeaseId, key: &[u8]) {
     if lease.0 != 0 {
         lessor.detach(lease, key);
-    }
-}
-
-fn header(revision: Revision) -> pb::ResponseHeader {
-    pb::ResponseHeader {
-        revision: revision.0,
-        ..pb::ResponseHeader::default()
     }
 }

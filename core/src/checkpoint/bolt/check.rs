@@ -1,7 +1,7 @@
 //! A consistency check with the rules of `bbolt check`: each page below the high water mark is
 //! either reachable or free, exactly once, keys are sorted, and page types are valid.
 
-use super::page::{PageLocation, u16_at, u32_at, u64_at};
+use super::page::{PageLocation, in_file, u16_at, u32_at, u64_at};
 use super::read::{Bucket, Database, Item};
 use super::{FLAG_FREELIST, NO_FREELIST, PAGE_HEADER_BYTES};
 use crate::checkpoint::DatabaseError;
@@ -30,8 +30,7 @@ pub(super) struct PageSet {
 
 impl PageSet {
     fn new(high_water: u64) -> Self {
-        let words = usize::try_from(high_water.div_ceil(64))
-            .expect("the file contains every page below the high water mark");
+        let words = in_file(high_water.div_ceil(64));
         Self {
             bits: vec![0; words],
             count: 0,
@@ -47,8 +46,7 @@ impl PageSet {
         location: &PageLocation,
     ) -> Result<(), DatabaseError> {
         for page in id..=id + overflow {
-            let word = &mut self.bits
-                [usize::try_from(page / 64).expect("the page is below the high water mark")];
+            let word = &mut self.bits[in_file(page / 64)];
             let bit = 1 << (page % 64);
             if *word & bit != 0 {
                 return Err(location.damaged(0, format!("page {page} is used twice")));
@@ -65,15 +63,7 @@ impl Database {
     pub fn check(&self) -> Result<Pages, DatabaseError> {
         let meta = &self.meta;
         let mut pages = PageSet::new(meta.high_water);
-        pages.claim(
-            0,
-            1,
-            &PageLocation {
-                page: 0,
-                offset: 0,
-                bucket: Default::default(),
-            },
-        )?;
+        pages.claim(0, 1, &PageLocation::new(0, 0))?;
         let freelist = if meta.freelist == NO_FREELIST {
             None
         } else {
@@ -82,36 +72,29 @@ impl Database {
         let mut pairs = 0;
         pages = check_bucket(&self.root(), pages, 0, &mut pairs)?;
         let used = pages.count;
+        let usage = Pages {
+            used,
+            free: meta.high_water - used,
+            pairs,
+        };
         let Some(free) = freelist else {
             // Without a stored freelist, bbolt treats every unreachable page as free.
-            return Ok(Pages {
-                used,
-                free: meta.high_water - used,
-                pairs,
-            });
+            return Ok(usage);
         };
         let location = self.page_location(meta.freelist);
         for page in free {
             if !(2..meta.high_water).contains(&page) {
-                return Err(location.damaged(
-                    PAGE_HEADER_BYTES,
-                    format!("free page {page} is outside the file"),
-                ));
+                let problem = format!("free page {page} is outside the file");
+                return Err(location.damaged(PAGE_HEADER_BYTES, problem));
             }
             pages.claim(page, 0, &location)?;
         }
         if pages.count != meta.high_water {
             let lost = meta.high_water - pages.count;
-            return Err(location.damaged(
-                PAGE_HEADER_BYTES,
-                format!("{lost} pages are neither reachable nor free"),
-            ));
+            let problem = format!("{lost} pages are neither reachable nor free");
+            return Err(location.damaged(PAGE_HEADER_BYTES, problem));
         }
-        Ok(Pages {
-            used,
-            free: meta.high_water - used,
-            pairs,
-        })
+        Ok(usage)
     }
 
     /// Returns the page IDs in the stored freelist, and marks the freelist's own pages as used.
@@ -119,7 +102,7 @@ impl Database {
         let id = self.meta.freelist;
         let location = self.page_location(id);
         let size = self.meta.page_size as usize;
-        let start = usize::try_from(location.offset).expect("the freelist starts inside the file");
+        let start = in_file(location.offset);
         let header = &self.bytes[start..start + PAGE_HEADER_BYTES];
         if u64_at(header, 0) != id || u16_at(header, 8) != FLAG_FREELIST {
             return Err(location.damaged(0, "expected a freelist page"));
@@ -129,33 +112,23 @@ impl Database {
             return Err(location.damaged(12, "the freelist extends past the high water mark"));
         }
         pages.claim(id, overflow, &location)?;
-        let length =
-            (usize::try_from(overflow).expect("the freelist ends inside the file") + 1) * size;
+        let length = (in_file(overflow) + 1) * size;
         let content = &self.bytes[start + PAGE_HEADER_BYTES..start + length];
         let (count, list) = match u16_at(header, 10) {
             u16::MAX => (u64_at(content, 0), &content[8..]),
             count => (u64::from(count), content),
         };
         if count > (list.len() / 8) as u64 {
-            return Err(location.damaged(
-                PAGE_HEADER_BYTES,
-                format!("{count} free pages do not fit into the freelist"),
-            ));
+            let problem = format!("{count} free pages do not fit into the freelist");
+            return Err(location.damaged(PAGE_HEADER_BYTES, problem));
         }
         let (ids, _) = list.as_chunks::<8>();
-        Ok(ids
-            .iter()
-            .take(usize::try_from(count).expect("the count fits in the freelist"))
-            .map(|id| u64::from_le_bytes(*id))
-            .collect())
+        let ids = ids.iter().take(in_file(count));
+        Ok(ids.map(|id| u64::from_le_bytes(*id)).collect())
     }
 
     fn page_location(&self, page: u64) -> PageLocation {
-        PageLocation {
-            page,
-            offset: page * u64::from(self.meta.page_size),
-            bucket: Default::default(),
-        }
+        PageLocation::new(page, page * u64::from(self.meta.page_size))
     }
 }
 
@@ -175,16 +148,10 @@ fn check_bucket(
                         inner.damaged(format!("buckets nested more than {NESTING_MAX} deep"))
                     );
                 }
-                let pages = items
-                    .visited
-                    .take()
-                    .expect("the iterator was created with a page set");
+                let pages = items.visited.take().expect("pages are tracked");
                 items.visited = Some(check_bucket(&inner, pages, depth + 1, pairs)?);
             }
         }
     }
-    Ok(items
-        .visited
-        .take()
-        .expect("the iterator was created with a page set"))
+    Ok(items.visited.take().expect("pages are tracked"))
 }

@@ -24,6 +24,11 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
+/// Converts an offset or a count that has been checked against the file's length.
+pub(super) fn in_file(number: u64) -> usize {
+    usize::try_from(number).expect("the file fits in the address space")
+}
+
 /// A location in a bbolt file, used in corruption errors.
 #[derive(Clone, Debug)]
 pub(super) struct PageLocation {
@@ -36,6 +41,15 @@ pub(super) struct PageLocation {
 }
 
 impl PageLocation {
+    /// Returns a location that is outside any bucket.
+    pub(super) fn new(page: u64, offset: u64) -> Self {
+        Self {
+            page,
+            offset,
+            bucket: Bytes::new(),
+        }
+    }
+
     /// Returns a corruption error for the byte at offset `at` from this location.
     pub(super) fn damaged(&self, at: usize, problem: impl Into<String>) -> DatabaseError {
         DatabaseError::Damaged {
@@ -87,18 +101,12 @@ impl Page {
         id: u64,
         parent: &PageLocation,
     ) -> Result<Self, DatabaseError> {
+        let last = high_water - 1;
         if id < FIRST_PAGE || id >= high_water {
-            return Err(parent.damaged(
-                0,
-                format!(
-                    "points to page {id}, expected {FIRST_PAGE} to {}",
-                    high_water - 1
-                ),
-            ));
+            let problem = format!("points to page {id}, expected {FIRST_PAGE} to {last}");
+            return Err(parent.damaged(0, problem));
         }
-        let start = usize::try_from(id)
-            .expect("the file contains every page below the high water mark")
-            * page_size;
+        let start = in_file(id) * page_size;
         let location = PageLocation {
             page: id,
             offset: start as u64,
@@ -107,36 +115,26 @@ impl Page {
         let header = &file[start..start + PAGE_HEADER_BYTES];
         let found = u64_at(header, 0);
         if found != id {
-            return Err(
-                location.damaged(0, format!("the page header has ID {found}, expected {id}"))
-            );
+            let problem = format!("the page header has ID {found}, expected {id}");
+            return Err(location.damaged(0, problem));
         }
         let overflow = u64::from(u32_at(header, 12));
         if overflow >= high_water - id {
-            return Err(location.damaged(
-                12,
-                format!(
-                    "{overflow} overflow pages extend past page {}",
-                    high_water - 1
-                ),
-            ));
+            let problem = format!("{overflow} overflow pages extend past page {last}");
+            return Err(location.damaged(12, problem));
         }
-        let end = start
-            + (usize::try_from(overflow).expect("the overflow pages are inside the file") + 1)
-                * page_size;
+        let end = start + (in_file(overflow) + 1) * page_size;
         Self::parse(file.slice(start..end), location, overflow)
     }
 
     /// Opens the leaf page embedded in the `value` of an inline bucket, which is at `location`.
     pub(super) fn inline(value: &Bytes, location: &PageLocation) -> Result<Self, DatabaseError> {
         if value.len() < BUCKET_HEADER_BYTES + PAGE_HEADER_BYTES {
-            return Err(location.damaged(
-                0,
-                format!(
-                    "inline bucket has {} bytes, expected at least 32",
-                    value.len()
-                ),
-            ));
+            let problem = format!(
+                "inline bucket has {} bytes, expected at least 32",
+                value.len()
+            );
+            return Err(location.damaged(0, problem));
         }
         let location = PageLocation {
             offset: location.offset + BUCKET_HEADER_BYTES as u64,
@@ -144,9 +142,8 @@ impl Page {
         };
         let page = Self::parse(value.slice(BUCKET_HEADER_BYTES..), location, 0)?;
         if page.kind != PageKind::Leaf {
-            return Err(page
-                .location
-                .damaged(8, "an inline bucket is a branch page, expected a leaf page"));
+            let problem = "an inline bucket is a branch page, expected a leaf page";
+            return Err(page.location.damaged(8, problem));
         }
         Ok(page)
     }
@@ -156,18 +153,14 @@ impl Page {
             FLAG_LEAF => PageKind::Leaf,
             FLAG_BRANCH => PageKind::Branch,
             other => {
-                return Err(location.damaged(
-                    8,
-                    format!("page type {other:#x}, expected leaf (2) or branch (1)"),
-                ));
+                let problem = format!("page type {other:#x}, expected leaf (2) or branch (1)");
+                return Err(location.damaged(8, problem));
             }
         };
         let count = usize::from(u16_at(&bytes, 10));
         if PAGE_HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(location.damaged(
-                10,
-                format!("{count} elements do not fit into {} bytes", bytes.len()),
-            ));
+            let problem = format!("{count} elements do not fit into {} bytes", bytes.len());
+            return Err(location.damaged(10, problem));
         }
         Ok(Self {
             bytes,
@@ -183,18 +176,13 @@ impl Page {
         let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
         let flags = u32_at(&self.bytes, at);
         if flags > 1 {
-            return Err(self.location.damaged(
-                at,
-                format!("item flags {flags:#x}, expected 0 or 1 (bucket)"),
-            ));
+            let problem = format!("item flags {flags:#x}, expected 0 or 1 (bucket)");
+            return Err(self.location.damaged(at, problem));
         }
         let key_length = u32_at(&self.bytes, at + 8);
         let value_length = u32_at(&self.bytes, at + 12);
-        let all = self.content(
-            at,
-            u32_at(&self.bytes, at + 4),
-            u64::from(key_length) + u64::from(value_length),
-        )?;
+        let length = u64::from(key_length) + u64::from(value_length);
+        let all = self.content(at, u32_at(&self.bytes, at + 4), length)?;
         let value_at = all.start + key_length as usize;
         let key = self.key(at, all.start..value_at)?;
         let value_offset = self.location.offset + value_at as u64;
@@ -209,11 +197,8 @@ impl Page {
     /// Returns element `index` of a branch page: the child's lowest key and its page ID.
     pub(super) fn child(&self, index: usize) -> Result<(Bytes, u64), DatabaseError> {
         let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
-        let key = self.content(
-            at,
-            u32_at(&self.bytes, at),
-            u64::from(u32_at(&self.bytes, at + 4)),
-        )?;
+        let length = u64::from(u32_at(&self.bytes, at + 4));
+        let key = self.content(at, u32_at(&self.bytes, at), length)?;
         Ok((self.key(at, key)?, u64_at(&self.bytes, at + 8)))
     }
 
@@ -236,9 +221,7 @@ impl Page {
             );
             return Err(self.location.damaged(at, problem));
         }
-        let inside =
-            |position: u64| usize::try_from(position).expect("the range is inside the page");
-        Ok(inside(start)..inside(end))
+        Ok(in_file(start)..in_file(end))
     }
 
     fn key(&self, at: usize, range: Range<usize>) -> Result<Bytes, DatabaseError> {

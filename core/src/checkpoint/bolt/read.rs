@@ -81,11 +81,7 @@ impl Database {
     /// Selects the current meta page and validates it against the file's length.
     pub fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
         let meta = current_meta(&bytes)?;
-        let location = PageLocation {
-            page: meta.txid % 2,
-            offset: 0,
-            bucket: Bytes::new(),
-        };
+        let location = PageLocation::new(meta.txid % 2, 0);
         let in_use = meta.high_water.checked_mul(u64::from(meta.page_size));
         if in_use.is_none_or(|length| length > bytes.len() as u64) {
             let (pages, size) = (meta.high_water, meta.page_size);
@@ -121,11 +117,7 @@ impl Database {
 
     /// Returns the root bucket, whose items are the top-level buckets.
     pub fn root(&self) -> Bucket {
-        let location = PageLocation {
-            page: self.meta.root,
-            offset: 0,
-            bucket: Bytes::new(),
-        };
+        let location = PageLocation::new(self.meta.root, 0);
         Bucket {
             database: self.clone(),
             location,
@@ -147,11 +139,7 @@ impl Database {
 
 /// Returns the valid meta page with the highest transaction ID, as bbolt does.
 fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
-    let location = PageLocation {
-        page: 0,
-        offset: 0,
-        bucket: Bytes::new(),
-    };
+    let location = PageLocation::new(0, 0);
     let first = meta_at(bytes, 0);
     // If the first meta page is invalid, the page size is unknown, so probe for the second meta
     // page at each possible size.
@@ -163,38 +151,25 @@ fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
     };
     let second = size.map_or(Err("not found"), |size| meta_at(bytes, size));
     let meta = match (first, second) {
-        (Ok(first), Ok(second)) => {
-            if first.txid > second.txid {
-                first
-            } else {
-                second
-            }
-        }
-        (Ok(meta), Err(_)) | (Err(_), Ok(meta)) => meta,
+        (Ok(first), Ok(second)) if first.txid > second.txid => first,
+        (_, Ok(meta)) | (Ok(meta), Err(_)) => meta,
         (Err(first), Err(second)) => {
-            return Err(location.damaged(
-                0,
-                format!("no valid meta page; page 0: {first}; page 1: {second}"),
-            ));
+            let problem = format!("no valid meta page; page 0: {first}; page 1: {second}");
+            return Err(location.damaged(0, problem));
         }
     };
     let size = meta.page_size;
     if !size.is_power_of_two() || !PAGE_SIZES.contains(&size.trailing_zeros()) {
-        return Err(location.damaged(
-            PAGE_HEADER_BYTES + 8,
-            format!("page size {size}, expected a power of two from 1 KiB to 16 MiB"),
-        ));
+        let problem = format!("page size {size}, expected a power of two from 1 KiB to 16 MiB");
+        return Err(location.damaged(PAGE_HEADER_BYTES + 8, problem));
     }
     Ok(meta)
 }
 
 fn meta_at(bytes: &Bytes, page: usize) -> Result<Meta, &'static str> {
     let start = page + PAGE_HEADER_BYTES;
-    Meta::decode(
-        bytes
-            .get(start..start + META_BYTES)
-            .ok_or("past the end of the file")?,
-    )
+    let meta = bytes.get(start..start + META_BYTES);
+    Meta::decode(meta.ok_or("past the end of the file")?)
 }
 
 impl Bucket {
@@ -212,11 +187,7 @@ impl Bucket {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
         let mut items = self.items()?;
         loop {
-            let page = &items
-                .stack
-                .last()
-                .expect("the stack holds at least the root page")
-                .page;
+            let page = &items.stack.last().expect("the root is on the stack").page;
             // Binary search for the last element that is at most `key`, defaulting to the first
             // element.
             let (mut low, mut high) = (0, page.count);
@@ -284,13 +255,11 @@ impl Bucket {
             bucket: name,
         };
         if value.len() < BUCKET_HEADER_BYTES {
-            return Err(location.damaged(
-                0,
-                format!(
-                    "bucket value has {} bytes, expected at least 16",
-                    value.len()
-                ),
-            ));
+            let problem = format!(
+                "bucket value has {} bytes, expected at least 16",
+                value.len()
+            );
+            return Err(location.damaged(0, problem));
         }
         let root = match u64_at(&value, 0) {
             0 => Root::Inline(value),
@@ -341,10 +310,8 @@ impl Items {
         let element = frame.page.item(index)?;
         frame.check_key(index, &element.key)?;
         if element.key <= self.last_key {
-            return Err(frame.page.location.damaged(
-                PAGE_HEADER_BYTES,
-                format!("the key of item {index} is out of order"),
-            ));
+            let problem = format!("the key of item {index} is out of order");
+            return Err(frame.page.location.damaged(PAGE_HEADER_BYTES, problem));
         }
         self.last_key = element.key.clone();
         if element.flags != ITEM_BUCKET {
@@ -375,10 +342,8 @@ impl Items {
             frame.upper.clone()
         };
         if upper.as_ref().is_some_and(|upper| *upper <= lower) {
-            return Err(location.damaged(
-                PAGE_HEADER_BYTES,
-                format!("the key of child {} is out of order", index + 1),
-            ));
+            let problem = format!("the key of child {} is out of order", index + 1);
+            return Err(location.damaged(PAGE_HEADER_BYTES, problem));
         }
         self.enter(child, &location, lower, upper)
     }
@@ -393,19 +358,12 @@ impl Items {
         if self.stack.len() == DEPTH_MAX {
             return Err(parent.damaged(0, format!("the tree is more than {DEPTH_MAX} levels deep")));
         }
-        let meta = &self.database.meta;
-        let page = Page::open(
-            &self.database.bytes,
-            meta.page_size as usize,
-            meta.high_water,
-            id,
-            parent,
-        )?;
+        let Database { bytes, meta } = &self.database;
+        let page = Page::open(bytes, meta.page_size as usize, meta.high_water, id, parent)?;
         let is_empty_root = self.stack.is_empty() && page.kind == PageKind::Leaf;
         if page.count == 0 && !is_empty_root {
-            return Err(page
-                .location
-                .damaged(10, "empty page that is not the root of an empty bucket"));
+            let problem = "empty page that is not the root of an empty bucket";
+            return Err(page.location.damaged(10, problem));
         }
         if let Some(visited) = &mut self.visited {
             visited.claim(id, page.overflow, &page.location)?;

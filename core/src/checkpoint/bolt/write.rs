@@ -82,10 +82,7 @@ impl<F: DiskFile> Writer<F> {
     /// Adds a pair to the current bucket. `key` must sort after the previous key.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), DiskError> {
         check_key(key)?;
-        let (_, tree) = self
-            .bucket
-            .as_mut()
-            .expect("a bucket must be started before the first put");
+        let (_, tree) = self.bucket.as_mut().expect("a bucket is started first");
         self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
         self.pairs += 1;
         tree.put(&mut self.pages, 0, key, value)
@@ -368,12 +365,12 @@ impl<F: DiskFile> PageWriter<F> {
 
     fn finish(mut self, root: u64) -> Result<F, DiskError> {
         self.write_buffer()?;
-        let meta = Meta {
+        let meta = |txid| Meta {
             page_size: PAGE_SIZE as u32,
             root,
             freelist: FREELIST_PAGE,
             high_water: self.next_page,
-            txid: TXID,
+            txid,
         };
         let checksum = FileChecksum {
             sum: self.sum.finalize(),
@@ -381,13 +378,7 @@ impl<F: DiskFile> PageWriter<F> {
         let mut meta_pages = Vec::with_capacity(2 * PAGE_SIZE);
         for (page, txid) in [(0, TXID), (1, TXID - 1)] {
             Node::new(FLAG_META).encode(page, 0, &mut meta_pages);
-            meta_pages.extend_from_slice(
-                &Meta {
-                    txid,
-                    ..meta.clone()
-                }
-                .encode(),
-            );
+            meta_pages.extend_from_slice(&meta(txid).encode());
             meta_pages.extend_from_slice(&checksum.encode());
             meta_pages.resize((page as usize + 1) * PAGE_SIZE, 0);
         }

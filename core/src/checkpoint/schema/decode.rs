@@ -118,7 +118,7 @@ fn read_meta(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseErr
             }
             name::TERM => contents.term = Term(number(BUCKET, &key, &value)?),
             name::CONF_STATE => {
-                contents.conf_state = json::<ConfStateJson>(BUCKET, &key, &value)?.into()
+                contents.conf_state = json::<ConfStateJson>(BUCKET, &key, &value)?.0
             }
             name::STORAGE_VERSION => contents.storage_version = Some(text(BUCKET, &key, &value)?),
             name::SCHEDULED_COMPACT => {
@@ -162,14 +162,13 @@ fn read_cluster(bucket: &Bucket, contents: &mut Contents) -> Result<(), Database
 
 /// Decodes a key-value pair of the `key` bucket into an MVCC row.
 pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, DatabaseError> {
+    let invalid = |problem| DatabaseError::record(bucket::KEY, key, problem);
     let tombstone = key.len() == 18;
     let is_valid = (key.len() == 17 || tombstone)
         && key[8] == REVISION_SEPARATOR
         && (!tombstone || key[17] == TOMBSTONE);
     if !is_valid {
-        return Err(DatabaseError::record(
-            bucket::KEY,
-            key,
+        return Err(invalid(
             "invalid revision key: expected 8 bytes, '_', 8 bytes, and an optional 't' for a \
              tombstone",
         ));
@@ -179,11 +178,7 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, DatabaseError> {
     };
     let (main, sub) = (number(0..8), number(9..17));
     if main < 0 || sub < 0 {
-        return Err(DatabaseError::record(
-            bucket::KEY,
-            key,
-            "the revision is negative",
-        ));
+        return Err(invalid("the revision is negative"));
     }
     Ok(Row {
         main,
@@ -262,11 +257,8 @@ fn pairs(
 }
 
 fn nested_bucket_error(name: &'static str, inner: &Bucket) -> DatabaseError {
-    DatabaseError::record(
-        name,
-        inner.name(),
-        "expected a key-value pair, found a nested bucket",
-    )
+    let problem = "expected a key-value pair, found a nested bucket";
+    DatabaseError::record(name, inner.name(), problem)
 }
 
 fn message<M: Fields>(bucket: &'static str, key: &[u8], bytes: &Bytes) -> Result<M, DatabaseError> {
@@ -291,14 +283,9 @@ fn text(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<String, Databa
 
 fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, DatabaseError> {
     let bytes = value.try_into().map_err(|_| {
-        DatabaseError::record(
-            bucket,
-            key,
-            format!(
-                "the value has {} bytes, expected an 8-byte integer",
-                value.len()
-            ),
-        )
+        let length = value.len();
+        let problem = format!("the value has {length} bytes, expected an 8-byte integer");
+        DatabaseError::record(bucket, key, problem)
     })?;
     Ok(u64::from_be_bytes(bytes))
 }

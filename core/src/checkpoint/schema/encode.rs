@@ -23,22 +23,16 @@ pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
 ) -> Result<(F, Written), E> {
     let mut writer = Writer::new(file)?;
     let auth = &contents.auth;
-    let alarms = contents
-        .alarms
-        .iter()
-        .map(|alarm| (alarm.encode_to_vec(), Vec::new()));
-    put_all(&mut writer, bucket::ALARM, alarms.collect())?;
+    put_each(&mut writer, bucket::ALARM, &contents.alarms, |alarm| {
+        (alarm.encode_to_vec(), Vec::new())
+    })?;
     put_all(&mut writer, bucket::AUTH, auth_pairs(contents))?;
-    let roles = auth
-        .roles
-        .iter()
-        .map(|role| (role.name.to_vec(), role.encode_to_vec()));
-    put_all(&mut writer, bucket::AUTH_ROLES, roles.collect())?;
-    let users = auth
-        .users
-        .iter()
-        .map(|user| (user.name.to_vec(), user.encode_to_vec()));
-    put_all(&mut writer, bucket::AUTH_USERS, users.collect())?;
+    put_each(&mut writer, bucket::AUTH_ROLES, &auth.roles, |role| {
+        (role.name.to_vec(), role.encode_to_vec())
+    })?;
+    put_each(&mut writer, bucket::AUTH_USERS, &auth.users, |user| {
+        (user.name.to_vec(), user.encode_to_vec())
+    })?;
     put_all(&mut writer, bucket::CLUSTER, cluster_pairs(contents))?;
     writer.bucket(bucket::KEY.as_bytes())?;
     for row in rows {
@@ -46,23 +40,30 @@ pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
         let (key, length) = row_key(&row);
         writer.put(&key[..length], &row.key_value)?;
     }
-    let leases = contents
-        .leases
-        .iter()
-        .map(|lease| (lease.id.to_be_bytes().to_vec(), lease.encode_to_vec()));
-    put_all(&mut writer, bucket::LEASE, leases.collect())?;
-    let members = contents
-        .members
-        .iter()
-        .map(|member| (hex(member.id.0), member.to_json()));
-    put_all(&mut writer, bucket::MEMBERS, members.collect())?;
-    let removed = contents
-        .members_removed
-        .iter()
-        .map(|id| (hex(id.0), b"removed".to_vec()));
-    put_all(&mut writer, bucket::MEMBERS_REMOVED, removed.collect())?;
+    put_each(&mut writer, bucket::LEASE, &contents.leases, |lease| {
+        (lease.id.to_be_bytes().to_vec(), lease.encode_to_vec())
+    })?;
+    put_each(&mut writer, bucket::MEMBERS, &contents.members, |member| {
+        (hex(member.id.0), member.to_json())
+    })?;
+    put_each(
+        &mut writer,
+        bucket::MEMBERS_REMOVED,
+        &contents.members_removed,
+        |id| (hex(id.0), b"removed".to_vec()),
+    )?;
     put_all(&mut writer, bucket::META, meta_pairs(contents))?;
     Ok(writer.finish()?)
+}
+
+/// Writes a bucket with one pair per item.
+fn put_each<F: DiskFile, T>(
+    writer: &mut Writer<F>,
+    bucket: &str,
+    items: &[T],
+    encode: impl Fn(&T) -> Pair,
+) -> Result<(), DiskError> {
+    put_all(writer, bucket, items.iter().map(encode).collect())
 }
 
 fn put_all<F: DiskFile>(
@@ -114,10 +115,8 @@ fn meta_pairs(contents: &Contents) -> Vec<Pair> {
         put(name::TERM, contents.term.0.to_be_bytes().to_vec());
     }
     if contents.conf_state != Default::default() {
-        put(
-            name::CONF_STATE,
-            to_go_json(&ConfStateJson::from(&contents.conf_state)),
-        );
+        let conf_state = ConfStateJson(contents.conf_state.clone());
+        put(name::CONF_STATE, to_go_json(&conf_state));
     }
     if let Some(version) = &contents.storage_version {
         put(name::STORAGE_VERSION, version.clone().into_bytes());

@@ -24,11 +24,13 @@ mod decode;
 mod encode;
 mod lookup;
 
+use std::ops::Not;
+
 use quorate_proto::authpb::{Role, User};
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::leasepb::Lease;
 use quorate_proto::raftpb::ConfState;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use decode::Rows;
 pub(crate) use decode::row;
@@ -112,8 +114,7 @@ pub struct Downgrade {
 
 /// A cluster member. Its JSON encoding is also the context of the `ConfChange` that adds the
 /// member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "MemberJson", into = "MemberJson")]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRecord {
     /// The member ID.
     pub id: MemberId,
@@ -139,12 +140,31 @@ impl MemberRecord {
     }
 }
 
+impl Serialize for MemberRecord {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        MemberJson::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for MemberRecord {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        MemberJson::deserialize(deserializer)
+    }
+}
+
 #[derive(Serialize, Deserialize)]
+#[serde(remote = "MemberId")]
+struct MemberIdJson(u64);
+
+/// The JSON layout of a [`MemberRecord`], whose fields etcd writes in this order.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "MemberRecord")]
 struct MemberJson {
-    id: u64,
+    #[serde(with = "MemberIdJson")]
+    id: MemberId,
     #[serde(rename = "peerURLs", default, deserialize_with = "null_is_empty")]
     peer_urls: Vec<String>,
-    #[serde(rename = "isLearner", default, skip_serializing_if = "is_false")]
+    #[serde(rename = "isLearner", default, skip_serializing_if = "Not::not")]
     is_learner: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     name: String,
@@ -157,46 +177,14 @@ struct MemberJson {
     client_urls: Vec<String>,
 }
 
-impl From<MemberRecord> for MemberJson {
-    fn from(member: MemberRecord) -> Self {
-        let MemberRecord {
-            id,
-            peer_urls,
-            name,
-            client_urls,
-            is_learner,
-        } = member;
-        Self {
-            id: id.0,
-            peer_urls,
-            is_learner,
-            name,
-            client_urls,
-        }
-    }
-}
-
-impl From<MemberJson> for MemberRecord {
-    fn from(member: MemberJson) -> Self {
-        let MemberJson {
-            id,
-            peer_urls,
-            is_learner,
-            name,
-            client_urls,
-        } = member;
-        Self {
-            id: MemberId(id),
-            peer_urls,
-            name,
-            client_urls,
-            is_learner,
-        }
-    }
-}
+/// The value of the `confState` key.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct ConfStateJson(#[serde(with = "ConfStateFields")] ConfState);
 
 #[derive(Serialize, Deserialize)]
-struct ConfStateJson {
+#[serde(remote = "ConfState")]
+struct ConfStateFields {
     #[serde(
         default,
         deserialize_with = "null_is_empty",
@@ -223,52 +211,6 @@ struct ConfStateJson {
     learners_next: Vec<u64>,
     #[serde(default)]
     auto_leave: bool,
-}
-
-impl From<&ConfState> for ConfStateJson {
-    fn from(state: &ConfState) -> Self {
-        let ConfState {
-            voters,
-            learners,
-            voters_outgoing,
-            learners_next,
-            auto_leave,
-        } = state.clone();
-        Self {
-            voters,
-            learners,
-            voters_outgoing,
-            learners_next,
-            auto_leave,
-        }
-    }
-}
-
-impl From<ConfStateJson> for ConfState {
-    fn from(state: ConfStateJson) -> Self {
-        let ConfStateJson {
-            voters,
-            learners,
-            voters_outgoing,
-            learners_next,
-            auto_leave,
-        } = state;
-        Self {
-            voters,
-            learners,
-            voters_outgoing,
-            learners_next,
-            auto_leave,
-        }
-    }
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes the field by reference"
-)]
-fn is_false(flag: &bool) -> bool {
-    !flag
 }
 
 mod bucket {

@@ -177,7 +177,7 @@ fn json_matches_etcd() {
     );
     assert_eq!(text(bare.to_json()), r#"{"id":1,"peerURLs":[]}"#);
     let state = |voters, learners| {
-        text(to_go_json(&ConfStateJson::from(&ConfState::simple(
+        text(to_go_json(&ConfStateJson(ConfState::simple(
             voters, learners,
         ))))
     };

@@ -43,9 +43,12 @@ pub fn is_file_name(name: &str) -> bool {
     let numbers = name
         .strip_suffix(".snap")
         .and_then(|stem| stem.split_once('-'));
-    let is_number =
-        |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    numbers.is_some_and(|(term, index)| is_number(term) && is_number(index))
+    numbers.is_some_and(|(term, index)| is_hex_number(term) && is_hex_number(index))
+}
+
+/// Whether `text` is a term or an index as file names spell it: 16 hexadecimal digits.
+pub(super) fn is_hex_number(text: &str) -> bool {
+    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Encodes the complete `.snap` file for `contents`.
@@ -150,20 +153,15 @@ fn v2_store(contents: &Contents) -> V2Store {
         };
         store.create(&["0", "members", &id, "raftAttributes"], to_go_json(&raft));
         if !member.client_urls.is_empty() {
-            let attributes = Attributes::from_member(member);
-            store.create(
-                &["0", "members", &id, "attributes"],
-                to_go_json(&attributes),
-            );
+            let attributes = to_go_json(&Attributes::from_member(member));
+            store.create(&["0", "members", &id, "attributes"], attributes);
         }
     }
     let mut removed = contents.members_removed.clone();
     removed.sort_unstable();
     for id in removed {
-        store.create(
-            &["0", "removed_members", &format!("{:x}", id.0)],
-            Vec::new(),
-        );
+        let id = format!("{:x}", id.0);
+        store.create(&["0", "removed_members", &id], Vec::new());
     }
     if let Some(version) = &contents.cluster_version {
         store.create(&["0", "version"], version.clone().into_bytes());
@@ -198,15 +196,8 @@ impl Node {
 
     /// Returns the child called `name`. If it is missing, creates it as a directory at `index`.
     fn child(&mut self, name: &str, index: u64) -> &mut Self {
-        let path = if self.path == "/" {
-            format!("/{name}")
-        } else {
-            format!("{}/{name}", self.path)
-        };
-        let children = self
-            .children
-            .as_mut()
-            .expect("the parent node is a directory");
+        let path = format!("{}/{name}", self.path.trim_end_matches('/'));
+        let children = self.children.as_mut().expect("the parent is a directory");
         children
             .entry(name.to_owned())
             .or_insert_with(|| Self::directory(path, index))

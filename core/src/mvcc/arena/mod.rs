@@ -220,9 +220,7 @@ impl Arena {
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Location {
         let (number, entry) = (self.chunk_for(lane, len_max, row.main), self.entry_of(lane));
-        let chunk = self.chunks[number]
-            .as_mut()
-            .expect("the chunk being filled is allocated");
+        let chunk = allocated(self.chunks[number].as_mut());
         let Data::Filling(bytes) = &mut chunk.data else {
             panic!("chunk {number} is frozen")
         };
@@ -251,9 +249,7 @@ impl Arena {
         let location = if is_large {
             let number = self.insert_chunk(Chunk::new(Data::Frozen(bytes), row.main));
             let entry = self.entry_of(lane);
-            let chunk = self.chunks[number]
-                .as_mut()
-                .expect("the chunk was inserted above");
+            let chunk = allocated(self.chunks[number].as_mut());
             chunk.headers.reserve_exact(1);
             push_header(chunk, number, row, entry, 0)
         } else {
@@ -281,9 +277,7 @@ impl Arena {
     }
 
     fn on_frozen(&mut self, number: usize) {
-        let chunk = self.chunks[number]
-            .as_ref()
-            .expect("a newly frozen chunk is allocated");
+        let chunk = allocated(self.chunks[number].as_ref());
         if chunk.file_backed_bytes > 0 {
             return self.file_backed_queue.push_back(number);
         }
@@ -460,9 +454,7 @@ impl Arena {
 
     fn chunk_for(&mut self, lane: Lane, len_max: usize, main: i64) -> usize {
         if let Some(number) = self.filling[lane as usize] {
-            let chunk = self.chunks[number]
-                .as_mut()
-                .expect("the chunk being filled is allocated");
+            let chunk = allocated(self.chunks[number].as_mut());
             if chunk.has_capacity(len_max, main) {
                 return number;
             }
@@ -484,9 +476,7 @@ impl Arena {
         let Some(number) = self.filling[lane as usize].take() else {
             return;
         };
-        let chunk = self.chunks[number]
-            .as_mut()
-            .expect("the chunk being filled is allocated");
+        let chunk = allocated(self.chunks[number].as_mut());
         chunk.freeze();
         self.filled_rows[lane as usize] = chunk.headers.len();
         if chunk.rows == 0 {
@@ -497,9 +487,7 @@ impl Arena {
     }
 
     fn free_chunk(&mut self, number: usize) {
-        let chunk = self.chunks[number]
-            .take()
-            .expect("a chunk is freed only once");
+        let chunk = allocated(self.chunks[number].take());
         self.offload_queue.remove(chunk.entries.1, number);
         self.free_slots.push(number);
     }
@@ -514,15 +502,11 @@ impl Arena {
     }
 
     fn chunk(&self, location: Location) -> &Chunk {
-        self.chunks[location.chunk()]
-            .as_ref()
-            .expect("a location refers to an allocated chunk")
+        allocated(self.chunks[location.chunk()].as_ref())
     }
 
     fn chunk_mut(&mut self, location: Location) -> &mut Chunk {
-        self.chunks[location.chunk()]
-            .as_mut()
-            .expect("a location refers to an allocated chunk")
+        allocated(self.chunks[location.chunk()].as_mut())
     }
 
     fn header(&self, location: Location) -> &Header {
@@ -541,6 +525,17 @@ pub(super) struct NewRow {
     pub(super) main: i64,
     pub(super) sub: i64,
     pub(super) tombstone: bool,
+}
+
+impl NewRow {
+    pub(super) fn new(previous: Location, (main, sub): (i64, i64), tombstone: bool) -> Self {
+        Self {
+            previous,
+            main,
+            sub,
+            tombstone,
+        }
+    }
 }
 
 impl Chunk {
@@ -574,6 +569,12 @@ impl Chunk {
     }
 }
 
+/// Unwraps the slot of a chunk that is in use.
+#[track_caller]
+fn allocated<T>(slot: Option<T>) -> T {
+    slot.expect("the chunk is allocated")
+}
+
 fn push_header(
     chunk: &mut Chunk,
     number: usize,
@@ -584,9 +585,7 @@ fn push_header(
     let sub = u32::try_from(row.sub).expect("a transaction has less than 2^31 changes");
     assert!(sub & KEPT == 0, "a transaction has less than 2^31 changes");
     let offset = u32::try_from(offset).expect("records begin in the first 256 KiB");
-    let main = chunk
-        .relative(row.main)
-        .expect("the revision was checked by `has_capacity`");
+    let main = chunk.relative(row.main).expect("checked by `has_capacity`");
     let location = Location::new(number, chunk.headers.len(), row.tombstone);
     if chunk.headers.is_empty() {
         chunk.entries.0 = entry;
