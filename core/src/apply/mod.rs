@@ -259,7 +259,6 @@ impl State {
         use pb::alarm_request::AlarmAction;
         let key = (request.member_id, request.alarm);
         let none = pb::AlarmType::None as i32;
-
         let alarms: Vec<_> = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => {
                 let wanted = |alarm: i32| request.alarm == none || request.alarm == alarm;
@@ -271,12 +270,7 @@ impl State {
                 self.alarms.insert(key);
                 vec![alarm_member(key)]
             }
-            Ok(AlarmAction::Deactivate) => self
-                .alarms
-                .take(&key)
-                .map(alarm_member)
-                .into_iter()
-                .collect(),
+            Ok(AlarmAction::Deactivate) => Vec::from_iter(self.alarms.take(&key).map(alarm_member)),
             Err(_) => return Ok(Response::Alarm(pb::AlarmResponse::default())),
         };
         Ok(Response::Alarm(pb::AlarmResponse {

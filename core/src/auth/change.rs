@@ -113,11 +113,8 @@ impl Auth {
         if !self.rules.is_enabled() {
             return Err(RequestError::AuthNotEnabled);
         }
-        if self
-            .rules
-            .user(&request.name)
-            .is_none_or(is_without_password)
-        {
+        let user = self.rules.user(&request.name);
+        if user.is_none_or(is_without_password) {
             return Err(RequestError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, index.0.saturating_sub(1));

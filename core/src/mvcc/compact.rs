@@ -283,13 +283,10 @@ fn mark_leaf(
 
 impl Sweep {
     fn is_done(&self, state: &State, compacted: i64) -> bool {
-        let is_above = |row: &Location| state.arena.main(*row) > compacted;
-        self.segment == state.history.segment_count()
-            || state
-                .history
-                .segment(self.segment)
-                .first()
-                .is_some_and(is_above)
+        let State { history, arena, .. } = state;
+        let is_above = |row: &Location| arena.main(*row) > compacted;
+        self.segment == history.segment_count()
+            || history.segment(self.segment).first().is_some_and(is_above)
     }
 
     fn step(&mut self, shared: &Shared, compacted: i64, previous: i64) -> Progress {

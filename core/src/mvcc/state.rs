@@ -375,15 +375,13 @@ impl State {
             let old = self.arena.metadata(newest);
             (old.create, old.version, old.lease)
         };
-        (
-            Fields {
-                create,
-                modified: main,
-                version: version + 1,
-                ..Fields::default()
-            },
-            lease,
-        )
+        let new = Fields {
+            create,
+            modified: main,
+            version: version + 1,
+            ..Fields::default()
+        };
+        (new, lease)
     }
 
     /// Appends a new version of `key`, and returns its previous lease.

@@ -299,11 +299,8 @@ fn decode_state(data: &[u8]) -> Result<HardState, Mismatch> {
     let state = HardState::decode(data)
         .map_err(|error| Mismatch::new("a hard state", error.to_string()))?;
     if FieldBuffer::state(&state).bytes() != data || state.term == 0 {
-        let found = format!("{state:?}");
-        return Err(Mismatch::new(
-            "a hard state with a term and no other fields",
-            found,
-        ));
+        let expected = "a hard state with a term and no other fields";
+        return Err(Mismatch::new(expected, format!("{state:?}")));
     }
     Ok(state)
 }

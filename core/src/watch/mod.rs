@@ -281,7 +281,6 @@ impl Hub {
     pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
         let stream = self.streams.get(&id).filter(|it| it.fragments.is_empty())?;
         let watcher = &self.watchers[stream.watches.get(&watch_id)?];
-
         let next_undispatched = watcher.first_revision.max(self.revision + 1);
         watcher
             .next_revision()

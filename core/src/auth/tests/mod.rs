@@ -176,7 +176,7 @@ fn login_fails_for_unknown_or_passwordless_user_or_disabled_auth() {
     assert_eq!(apply(&mut auth, &login("root", "x")), Err(AuthNotEnabled));
     let mut auth = enabled();
     apply_all(&mut auth, &[add_user_without_password("machine")]);
-    for name in ["machine", "nobody", ""] {
+    for name in ["machine", "unknown", ""] {
         assert_eq!(apply(&mut auth, &login(name, "x")), Err(AuthFailed));
     }
     assert_eq!(auth.take_token_changes(), []);

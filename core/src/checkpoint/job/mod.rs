@@ -57,7 +57,8 @@ pub struct CheckpointDone {
     pub hash: u32,
 }
 
-/// The reason why a checkpoint failed. The previous checkpoint remains intact.
+/// The reason why a checkpoint failed. The `db` file is still intact: it is the previous
+/// checkpoint, or the new one if the failure came after the rename.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
     /// A disk operation failed.

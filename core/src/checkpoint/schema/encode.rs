@@ -46,12 +46,10 @@ pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
     put_each(&mut writer, bucket::MEMBERS, &contents.members, |member| {
         (hex(member.id.0), member.to_json())
     })?;
-    put_each(
-        &mut writer,
-        bucket::MEMBERS_REMOVED,
-        &contents.members_removed,
-        |id| (hex(id.0), b"removed".to_vec()),
-    )?;
+    let removed = &contents.members_removed;
+    put_each(&mut writer, bucket::MEMBERS_REMOVED, removed, |id| {
+        (hex(id.0), b"removed".to_vec())
+    })?;
     put_all(&mut writer, bucket::META, meta_pairs(contents))?;
     Ok(writer.finish()?)
 }

@@ -361,10 +361,9 @@ proptest! {
             }
         }
         let disk = raw_wal(|_| ());
-        let path = FIRST_SEGMENT;
-        let mut all = if head { disk.bytes(path) } else { vec![] };
+        let mut all = if head { disk.bytes(FIRST_SEGMENT) } else { vec![] };
         all.extend(bytes);
-        disk.put(path, &all);
+        disk.put(FIRST_SEGMENT, &all);
         if let Ok(recovered) = reopen(&disk, 4096) {
             prop_assert_eq!(recovered.metadata, METADATA);
         }

@@ -95,11 +95,8 @@ fn append(wal: &mut Wal<TestDisk>, entries: &[Entry], hard_state: Option<HardSta
 
 /// Appends and syncs one entry of term 1, with a hard state if `commit` is given.
 fn store(wal: &mut Wal<TestDisk>, index: u64, payload: &[u8], commit: Option<u64>) {
-    append(
-        wal,
-        &[entry(1, index, payload)],
-        commit.map(|it| state(1, it)),
-    );
+    let hard_state = commit.map(|commit| state(1, commit));
+    append(wal, &[entry(1, index, payload)], hard_state);
     wal.sync().unwrap();
 }
 
