@@ -15,6 +15,7 @@
 
 pub(super) mod batch;
 mod bit_rot;
+mod chunk;
 pub(super) mod incompressible;
 pub(super) mod rewrite;
 
@@ -23,6 +24,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::chunk::{Chunk, Data, Header, push_header};
 use self::incompressible::OffloadQueue;
 use super::codec::{Base, Dictionary};
 use super::record::{self, Fields};
@@ -88,96 +90,6 @@ impl Location {
 pub(super) enum Lane {
     New = 0,
     Survivors = 1,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Header {
-    /// The previous version of the same key, or [`Location::NONE`].
-    previous: Location,
-    /// The main revision, relative to the chunk's `main_base`.
-    main: i32,
-    /// The sub revision. The top bit ([`KEPT`]) marks a row that the current compaction keeps.
-    sub: u32,
-    /// The record's byte offset in the chunk. The top bit ([`REMOVED`]) marks a compacted row.
-    offset: u32,
-}
-
-impl Header {
-    fn is_removed(&self) -> bool {
-        self.offset & REMOVED != 0
-    }
-
-    fn offset(&self) -> usize {
-        (self.offset & !REMOVED) as usize
-    }
-
-    fn sub(&self) -> i64 {
-        i64::from(self.sub & !KEPT)
-    }
-}
-
-#[derive(Debug)]
-enum Data {
-    Filling(Vec<u8>),
-    Frozen(Bytes),
-}
-
-#[derive(Debug)]
-struct Chunk {
-    data: Data,
-    headers: Vec<Header>,
-    /// The out-of-line value of each row, by slot. A `None` or missing entry means the value is
-    /// inline.
-    bases: Vec<Option<Arc<Base>>>,
-    /// The total size of the rows' file-backed values. It counts toward the chunk's capacity,
-    /// because the compressor may copy those values into the chunk.
-    file_backed_bytes: usize,
-    /// The number of rows that have not been removed. The chunk is freed when it reaches zero.
-    rows: usize,
-    /// The total size in bytes of the rows that the current compaction keeps.
-    kept_bytes: usize,
-    /// The main revision of the first row.
-    main_base: i64,
-    main_max: i64,
-    /// The indexes of the Raft entries that wrote the first and last row, or 0 for rows that were
-    /// restored or moved by compaction.
-    entries: (Index, Index),
-    /// Whether the chunk has large incompressible values, either in memory or offloaded.
-    is_incompressible: bool,
-}
-
-impl Chunk {
-    fn bytes(&self) -> &[u8] {
-        match &self.data {
-            Data::Filling(bytes) => bytes,
-            Data::Frozen(bytes) => bytes,
-        }
-    }
-
-    fn base(&self, slot: usize) -> Option<&Arc<Base>> {
-        self.bases.get(slot)?.as_ref()
-    }
-
-    fn range(&self, slot: usize) -> std::ops::Range<usize> {
-        let end = self
-            .headers
-            .get(slot + 1)
-            .map_or(self.bytes().len(), Header::offset);
-        self.headers[slot].offset()..end
-    }
-
-    fn freeze(&mut self) {
-        if let Data::Filling(bytes) = &mut self.data {
-            let mut bytes = std::mem::take(bytes);
-            if bytes.len() < bytes.capacity() / 8 * 7 {
-                // With tiny records, the row limit is reached first and leaves much of the buffer
-                // unused.
-                bytes.shrink_to_fit();
-            }
-            self.data = Data::Frozen(Bytes::from(bytes));
-            self.headers.shrink_to_fit();
-        }
-    }
 }
 
 /// The storage for all rows of the store.
@@ -538,66 +450,8 @@ impl NewRow {
     }
 }
 
-impl Chunk {
-    /// Creates a chunk without rows. `main_base` is the main revision of its first row.
-    fn new(data: Data, main_base: i64) -> Self {
-        Self {
-            data,
-            headers: Vec::new(),
-            bases: Vec::new(),
-            file_backed_bytes: 0,
-            rows: 0,
-            kept_bytes: 0,
-            main_base,
-            main_max: i64::MIN,
-            entries: Default::default(),
-            is_incompressible: false,
-        }
-    }
-
-    /// Returns whether the chunk can take another row of up to `len_max` bytes at revision `main`.
-    fn has_capacity(&self, len_max: usize, main: i64) -> bool {
-        self.bytes().len() + self.file_backed_bytes + len_max <= CHUNK_BYTES
-            && self.headers.len() < CHUNK_ROWS_MAX
-            && self.relative(main).is_some()
-    }
-
-    /// Returns `main` relative to `main_base`, or `None` if the difference does not fit in a
-    /// header.
-    fn relative(&self, main: i64) -> Option<i32> {
-        i32::try_from(main.checked_sub(self.main_base)?).ok()
-    }
-}
-
 /// Unwraps the slot of a chunk that is in use.
 #[track_caller]
 fn allocated<T>(slot: Option<T>) -> T {
     slot.expect("the chunk is allocated")
-}
-
-fn push_header(
-    chunk: &mut Chunk,
-    number: usize,
-    row: NewRow,
-    entry: Index,
-    offset: usize,
-) -> Location {
-    let sub = u32::try_from(row.sub).expect("a transaction has less than 2^31 changes");
-    assert!(sub & KEPT == 0, "a transaction has less than 2^31 changes");
-    let offset = u32::try_from(offset).expect("records begin in the first 256 KiB");
-    let main = chunk.relative(row.main).expect("checked by `has_capacity`");
-    let location = Location::new(number, chunk.headers.len(), row.tombstone);
-    if chunk.headers.is_empty() {
-        chunk.entries.0 = entry;
-    }
-    chunk.entries.1 = entry;
-    chunk.headers.push(Header {
-        previous: row.previous,
-        main,
-        sub,
-        offset,
-    });
-    chunk.rows += 1;
-    chunk.main_max = chunk.main_max.max(row.main);
-    location
 }
