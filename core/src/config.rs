@@ -57,3 +57,9 @@ pub struct Config {
     /// The ID generator for the node's internal proposals.
     pub request_ids: RequestIds,
 }
+
+impl Config {
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.tick * self.election_ticks
+    }
+}

@@ -86,11 +86,8 @@ impl Consensus {
             self.mark_notified();
         }
         let last = self.raw.raft.raft_log.last_index();
-        self.notifier
-            .waiting
-            .entry(member)
-            .or_default()
-            .wanted_index = last;
+        let follower = self.notifier.waiting.entry(member).or_default();
+        follower.wanted_index = last;
     }
 
     fn is_only_member(&self) -> bool {

@@ -9,7 +9,7 @@ use prost::Message as _;
 use quorate_proto::raftpb;
 use raft::eraftpb;
 
-use super::conf_change_tag;
+use super::{conf_change_tag, is_conf_change};
 
 /// The reason that a peer's message cannot be passed to raft-rs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,17 +30,16 @@ pub enum ConvertError {
     NoEntry(i32),
 }
 
+fn unknown(what: &'static str, number: i32) -> ConvertError {
+    ConvertError::UnknownType { what, number }
+}
+
 /// Converts an etcd entry to raft-rs. The payload is shared, unless it is a conf change.
 pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertError> {
     let entry_type = match entry.r#type.unwrap_or_default() {
         0 => eraftpb::EntryType::EntryNormal,
         1 => eraftpb::EntryType::EntryConfChange,
-        number => {
-            return Err(ConvertError::UnknownType {
-                what: "entry type",
-                number,
-            });
-        }
+        number => return Err(unknown("entry type", number)),
     };
     let mut converted = eraftpb::Entry {
         term: entry.term,
@@ -105,22 +104,19 @@ pub(super) fn conf_state_in(state: &raftpb::ConfState) -> eraftpb::ConfState {
 
 /// Converts a raft-rs `ConfState` to etcd's type, with sorted IDs.
 pub(super) fn conf_state_out(state: &eraftpb::ConfState) -> raftpb::ConfState {
-    let sorted = |ids: &[u64]| {
-        let mut ids = ids.to_vec();
-        ids.sort_unstable();
-        ids
-    };
     raftpb::ConfState::simple(sorted(&state.voters), sorted(&state.learners))
+}
+
+pub(crate) fn sorted(ids: &[u64]) -> Vec<u64> {
+    let mut ids = ids.to_vec();
+    ids.sort_unstable();
+    ids
 }
 
 /// Converts a snapshot's metadata to raft-rs, which never sees snapshot data.
 pub(super) fn snapshot_in(snapshot: &raftpb::Snapshot) -> eraftpb::Snapshot {
-    let raftpb::SnapshotMetadata {
-        conf_state,
-        index,
-        term,
-    } = &snapshot.metadata;
-    snapshot_at(*index, *term, conf_state_in(conf_state))
+    let members = conf_state_in(&snapshot.metadata.conf_state);
+    snapshot_at(snapshot.metadata.index, snapshot.metadata.term, members)
 }
 
 /// Builds a raft-rs snapshot that has only metadata.
@@ -129,14 +125,10 @@ pub(super) fn snapshot_at(
     term: u64,
     conf_state: eraftpb::ConfState,
 ) -> eraftpb::Snapshot {
-    let mut metadata = eraftpb::SnapshotMetadata {
-        index,
-        term,
-        ..Default::default()
-    };
-    metadata.set_conf_state(conf_state);
     let mut converted = eraftpb::Snapshot::default();
-    converted.set_metadata(metadata);
+    let metadata = converted.mut_metadata();
+    (metadata.index, metadata.term) = (index, term);
+    metadata.set_conf_state(conf_state);
     converted
 }
 
@@ -149,11 +141,7 @@ fn snapshot_out(snapshot: &eraftpb::Snapshot) -> raftpb::Snapshot {
 
 /// Decodes and re-encodes a conf change, so that raft-rs parses only what our own parser accepted.
 fn checked_conf_change(data: &Bytes) -> Result<Bytes, ConvertError> {
-    let change =
-        raftpb::ConfChange::decode(data.clone()).map_err(|_| ConvertError::UnknownType {
-            what: "conf change",
-            number: 0,
-        })?;
+    let change = raftpb::ConfChange::decode(data.clone()).map_err(|_| unknown("conf change", 0))?;
     let encoded = change.encode_to_vec();
     Ok(if encoded == *data {
         data.clone()
@@ -164,14 +152,13 @@ fn checked_conf_change(data: &Bytes) -> Result<Bytes, ConvertError> {
 
 /// Converts an etcd conf change to raft-rs. Returns `None` for a peer URL update, which does not
 /// affect Raft.
-pub(super) fn conf_change_in(
+pub(crate) fn conf_change_in(
     change: &raftpb::ConfChange,
 ) -> Result<Option<eraftpb::ConfChange>, ConvertError> {
     use raftpb::ConfChangeType as Etcd;
-    let kind = change.kind().map_err(|_| ConvertError::UnknownType {
-        what: "conf change type",
-        number: change.r#type,
-    })?;
+    let kind = change
+        .kind()
+        .map_err(|_| unknown("conf change type", change.r#type))?;
     let change_type = match kind {
         Etcd::ConfChangeAddNode => eraftpb::ConfChangeType::AddNode,
         Etcd::ConfChangeRemoveNode => eraftpb::ConfChangeType::RemoveNode,
@@ -213,15 +200,12 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
         // Forwarded messages have no term. raft-rs panics when it forwards a message that has one.
         converted.term = 0;
     }
-    let mut entries = message
-        .entries
-        .into_iter()
-        .map(entry_in)
-        .collect::<Result<Vec<_>, _>>()?;
+    let entries = message.entries.into_iter().map(entry_in);
+    let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
     if msg_type == eraftpb::MessageType::MsgPropose {
         // Proposed conf changes are the only payloads that raft-rs parses.
         for entry in &mut entries {
-            if entry.get_entry_type() == eraftpb::EntryType::EntryConfChange {
+            if is_conf_change(entry) {
                 let change = checked_conf_change(&payload(entry))?;
                 entry.data = conf_change_tag::hide_type(&change);
             }
@@ -262,10 +246,7 @@ pub(super) fn message_out(message: eraftpb::Message) -> raftpb::Message {
 fn message_type_in(number: i32) -> Result<eraftpb::MessageType, ConvertError> {
     use eraftpb::MessageType as Raft;
     use raftpb::MessageType as Etcd;
-    let kind = Etcd::try_from(number).map_err(|_| ConvertError::UnknownType {
-        what: "message type",
-        number,
-    })?;
+    let kind = Etcd::try_from(number).map_err(|_| unknown("message type", number))?;
     Ok(match kind {
         Etcd::MsgProp => Raft::MsgPropose,
         Etcd::MsgApp => Raft::MsgAppend,
@@ -309,13 +290,8 @@ mod tests {
             node_id: 7,
             ..Default::default()
         };
-        let kinds: Vec<_> = (0..4)
-            .map(|number| {
-                conf_change_in(&change(number))
-                    .unwrap()
-                    .map(|change| change.get_change_type())
-            })
-            .collect();
+        let convert = |number| conf_change_in(&change(number)).unwrap();
+        let kinds = [0, 1, 2, 3].map(|number| Some(convert(number)?.get_change_type()));
         use eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
         assert_eq!(
             kinds,
@@ -326,27 +302,14 @@ mod tests {
 
     #[test]
     fn entries_survive_the_round_trip() {
-        let entries = [
-            raftpb::Entry::normal(2, 5, Bytes::from_static(b"put")),
-            raftpb::Entry::normal(3, 6, Bytes::new()),
-            raftpb::Entry {
-                r#type: Some(1),
-                term: 1,
-                index: 1,
-                data: Some(Bytes::from_static(b"cc")),
-            },
-        ];
-        for entry in entries {
+        let with_type = |number| raftpb::Entry {
+            r#type: Some(number),
+            ..raftpb::Entry::normal(1, 1, Bytes::from_static(b"cc"))
+        };
+        let put = raftpb::Entry::normal(2, 5, Bytes::from_static(b"put"));
+        for entry in [put, raftpb::Entry::normal(3, 6, Bytes::new()), with_type(1)] {
             assert_eq!(entry_out(&entry_in(entry.clone()).unwrap()), entry);
         }
-        assert!(
-            entry_in(raftpb::Entry {
-                r#type: Some(2),
-                term: 1,
-                index: 1,
-                data: None
-            })
-            .is_err()
-        );
+        assert!(entry_in(with_type(2)).is_err());
     }
 }

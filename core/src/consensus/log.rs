@@ -17,6 +17,9 @@ use std::collections::{BTreeSet, VecDeque};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
+use super::{LogContents, convert};
+use crate::museum::failpoint;
+
 /// The cache is released after this many ticks without an append. By then, followers have caught up
 /// or can be served from the WAL.
 const IDLE_TICKS: u32 = 20;
@@ -31,8 +34,8 @@ pub(super) struct ReadRequest {
 }
 
 /// One member's Raft log.
-#[derive(Debug)]
-pub(super) struct Log {
+#[derive(Debug, Default)]
+pub(crate) struct Log {
     hard_state: HardState,
     conf_state: ConfState,
     /// The first index that the WAL still holds.
@@ -59,50 +62,39 @@ pub(super) struct Log {
 }
 
 /// Estimates an entry's memory use, including its payload and allocator overhead.
-pub(super) fn entry_bytes(entry: &Entry) -> usize {
+fn entry_bytes(entry: &Entry) -> usize {
     size_of::<Entry>() + entry.data.len() + 16
 }
 
 impl Log {
     /// Creates a log that continues from a snapshot.
     ///
-    /// `older` describes the entries up to the snapshot that the WAL still holds, as (first index,
-    /// term) for each term. The first of these counts as compacted, because the term before it is
-    /// unknown. That applies to index 1 too: a WAL restored from a backup starts there but lacks
-    /// the backup's data, so no follower may be initialized from it.
-    pub(super) fn new(
-        hard_state: HardState,
-        conf_state: ConfState,
-        snapshot_index: u64,
-        snapshot_term: u64,
-        older: Vec<(u64, u64)>,
-        entries: Vec<Entry>,
-    ) -> Self {
+    /// The oldest entry in the WAL counts as compacted, because the term before it is unknown. That
+    /// applies to index 1 too: a WAL restored from a backup starts there but lacks the backup's
+    /// data, so no follower may be initialized from it.
+    pub(super) fn new(start: LogContents, conf_state: ConfState) -> Self {
+        let (snapshot_index, snapshot_term) = (start.snapshot_index.0, start.snapshot_term.0);
+        let older = start.older.iter().map(|(first, term)| (first.0, term.0));
+        let older: Vec<_> = older.collect();
         let (first, base_term) = match older.first() {
             Some(&(index, term)) if index <= snapshot_index => (index + 1, term),
             _ => (snapshot_index + 1, snapshot_term),
         };
-        let terms = if first <= snapshot_index {
-            older
-        } else {
-            Vec::new()
-        };
         let mut log = Self {
-            hard_state,
+            hard_state: convert::hard_state_in(&start.hard_state),
             conf_state,
             first,
             base_term,
-            window: VecDeque::new(),
             window_first: snapshot_index + 1,
-            window_bytes: 0,
-            idle_ticks: 0,
-            terms,
-            fetched: Vec::new(),
-            read_requests: RefCell::default(),
-            is_fetching: Cell::new(false),
-            checkpoint: None,
-            snapshot_wanted: RefCell::default(),
+            ..Self::default()
         };
+        if first <= snapshot_index {
+            log.terms = older;
+        }
+        let mut entries = Vec::with_capacity(start.entries.len());
+        for entry in start.entries {
+            entries.push(convert::entry_in(entry).expect("recovery validated every entry"));
+        }
         log.append(entries);
         log
     }
@@ -133,11 +125,7 @@ impl Log {
         self.truncate(start);
         for (entry, index) in entries.iter().zip(start..) {
             assert_eq!(entry.index, index, "entries are contiguous");
-            if self
-                .terms
-                .last()
-                .is_none_or(|&(_, term)| term != entry.term)
-            {
+            if self.terms.last().map(|(_, term)| *term) != Some(entry.term) {
                 self.terms.push((entry.index, entry.term));
             }
             self.window_bytes += entry_bytes(entry);
@@ -165,7 +153,7 @@ impl Log {
         self.hard_state = hard_state;
     }
 
-    pub(super) fn set_conf_state(&mut self, conf_state: ConfState) {
+    pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
         self.conf_state = conf_state;
     }
 
@@ -174,10 +162,7 @@ impl Log {
     pub(super) fn shrink(&mut self, applied: u64, bytes_max: usize) {
         while self.window_bytes > bytes_max && self.window.len() > 1 && self.window_first <= applied
         {
-            let entry = self
-                .window
-                .pop_front()
-                .expect("the window has more than one entry");
+            let entry = self.window.pop_front().expect("the window is not empty");
             self.window_bytes -= entry_bytes(&entry);
             self.window_first += 1;
         }
@@ -195,7 +180,7 @@ impl Log {
 
     /// Takes the pending requests for WAL reads.
     pub(super) fn take_read_requests(&mut self) -> Vec<ReadRequest> {
-        std::mem::take(&mut *self.read_requests.borrow_mut())
+        self.read_requests.take()
     }
 
     /// Sets the checkpoint to send as a snapshot. Pass `None` while it is being replaced.
@@ -205,7 +190,7 @@ impl Log {
 
     /// Takes the IDs of the followers that are waiting for a snapshot.
     pub(super) fn take_snapshot_wanted(&mut self) -> BTreeSet<u64> {
-        std::mem::take(&mut *self.snapshot_wanted.borrow_mut())
+        self.snapshot_wanted.take()
     }
 
     /// Whether any follower is waiting for a snapshot.
@@ -248,20 +233,17 @@ impl Log {
 
     /// Returns the cached entries in `[low, high)`: at least one, and up to about `bytes_max`.
     fn window_range(&self, low: u64, high: u64, bytes_max: u64) -> Vec<Entry> {
-        let start = usize::try_from(low - self.window_first)
-            .expect("an offset in the window fits in usize");
-        let count = usize::try_from(high - low).expect("a range in the window fits in usize");
+        let start = usize::try_from(low - self.window_first).expect("the offset fits");
+        let count = usize::try_from(high - low).expect("the length fits");
         take_up_to_bytes(self.window.range(start..start + count), bytes_max)
     }
 
     fn fetched_range(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {
         let start = self.fetched.iter().position(|entry| entry.index == low)?;
-        Some(take_up_to_bytes(
-            self.fetched[start..]
-                .iter()
-                .take_while(|entry| entry.index < high),
-            bytes_max,
-        ))
+        let wanted = self.fetched[start..]
+            .iter()
+            .take_while(|it| it.index < high);
+        Some(take_up_to_bytes(wanted, bytes_max))
     }
 }
 
@@ -355,14 +337,7 @@ impl Storage for Log {
             metadata.index + 1 >= self.first
                 && (members.voters.contains(&to) || members.learners.contains(&to))
         };
-        #[cfg(feature = "museum")]
-        if let Some(mut checkpoint) = self.checkpoint.clone()
-            && *checkpoint.get_metadata().get_conf_state() != self.conf_state
-            && crate::museum::strikes(crate::museum::Bug::SnapshotWithLiveMembers)
-        {
-            checkpoint.mut_metadata().conf_state = Some(self.conf_state.clone()).into();
-            return Ok(checkpoint);
-        }
+        failpoint!(return hook consensus::with_live_members(&self.checkpoint, &self.conf_state));
         if let Some(checkpoint) = self.checkpoint.as_ref().filter(is_usable) {
             return Ok(checkpoint.clone());
         }
@@ -374,6 +349,7 @@ impl Storage for Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{Index, Term};
 
     fn entry(index: u64, term: u64) -> Entry {
         Entry {
@@ -385,16 +361,20 @@ mod tests {
     }
 
     fn log(range: std::ops::RangeInclusive<u64>) -> Log {
-        let first = *range.start();
-        let entries = range.map(|index| entry(index, 1 + index / 10)).collect();
-        Log::new(
-            HardState::default(),
-            ConfState::default(),
-            first - 1,
-            0,
-            Vec::new(),
-            entries,
-        )
+        let mut log = Log::new(LogContents::default(), ConfState::default());
+        log.append(range.map(|index| entry(index, 1 + index / 10)).collect());
+        log
+    }
+
+    /// Returns a log with a snapshot at index 10 in term 2, whose WAL has the `older` terms.
+    fn log_after_snapshot(older: &[(u64, u64)]) -> Log {
+        let start = LogContents {
+            snapshot_index: Index(10),
+            snapshot_term: Term(2),
+            older: older.iter().map(|it| (Index(it.0), Term(it.1))).collect(),
+            ..LogContents::default()
+        };
+        Log::new(start, ConfState::default())
     }
 
     fn read(log: &Log, low: u64, high: u64) -> Result<Vec<u64>> {
@@ -416,19 +396,9 @@ mod tests {
 
     #[test]
     fn entries_before_the_snapshot_can_be_read_back_if_the_disk_has_them() {
-        let older = vec![(5, 1), (8, 2)];
-        let log = Log::new(
-            HardState::default(),
-            ConfState::default(),
-            10,
-            2,
-            older,
-            vec![entry(11, 3)],
-        );
-        assert_eq!(
-            (log.first_index().unwrap(), log.last_index().unwrap()),
-            (6, 11)
-        );
+        let mut log = log_after_snapshot(&[(5, 1), (8, 2)]);
+        log.append(vec![entry(11, 3)]);
+        assert_eq!((log.first_index(), log.last_index()), (Ok(6), Ok(11)));
         let terms: Vec<_> = (5..=11).map(|index| log.term(index).unwrap()).collect();
         assert_eq!(terms, [1, 1, 1, 2, 2, 2, 3]);
         assert!(log.term(4).is_err());
@@ -437,8 +407,7 @@ mod tests {
     #[test]
     fn first_entry_is_never_served_from_the_wal() {
         for older in [vec![(1, 1)], vec![(1, 1), (8, 2)]] {
-            let state = HardState::default();
-            let log = Log::new(state, ConfState::default(), 10, 2, older, Vec::new());
+            let log = log_after_snapshot(&older);
             assert_eq!(log.first_index().unwrap(), 2);
             assert!(log.term(0).is_err());
         }

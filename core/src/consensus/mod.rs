@@ -5,15 +5,9 @@
 //! progress. It decides when a message may be sent and which entries are committed. It never
 //! applies entries.
 //!
-//! raft-rs produces numbered `Ready` batches. Each batch that changes the log or the vote becomes a
-//! [`Write`], and its messages are held until the driver reports that write as durable. Messages
-//! that do not depend on local durability are exempt. In particular, a leader sends appends in
-//! parallel with its own fsync (Raft thesis, 10.2.1).
-//!
-//! ```text
-//!   Ready 7 --- Write 4 --.                       Written(4)
-//!   Ready 8 (no write) ---+-- in_flight [7:4, 8:4] ------> on_persist_ready(8), send 7 and 8
-//! ```
+//! Messages that depend on the local log or vote are held until the driver reports the WAL write as
+//! durable (`durability.rs`). A leader's messages are exempt: it sends appends in parallel with its
+//! own fsync (Raft thesis, 10.2.1).
 //!
 //! This module works around three problems in raft-rs 0.7:
 //!
@@ -26,11 +20,10 @@
 mod check;
 mod commit_notify;
 mod conf_change_tag;
-mod convert;
+pub(crate) mod convert;
+mod durability;
 mod elections;
-#[cfg(feature = "museum")]
-mod injected_bugs;
-mod log;
+pub(crate) mod log;
 mod old_entries;
 mod proposals;
 mod read_contexts;
@@ -40,42 +33,49 @@ mod snapshot;
 mod tests;
 mod transfer;
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use quorate_proto::raftpb;
-use raft::eraftpb;
+use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
 use commit_notify::CommitNotifier;
 pub use convert::ConvertError;
+use durability::Writes;
 use log::Log;
 pub(crate) use proposals::Proposal;
 use snapshot::{AcceptedSnapshot, RestoringSnapshot};
 use transfer::TransferState;
 
-use crate::boundary::{Config, Output, SnapshotRecord, Write};
-use crate::museum::{self, Bug};
-use crate::types::{Index, MemberId, Term, WriteNumber};
+use crate::boundary::{Config, Output};
+use crate::museum::failpoint;
+use crate::types::{Index, MemberId, Term};
 
 /// The maximum number of pipelined appends to one follower, as in etcd.
 const APPENDS_IN_FLIGHT_MAX: usize = 512;
 /// The size limit for the committed entries that one step returns.
 const COMMITTED_BYTES_PER_STEP_MAX: u64 = 16 << 20;
 
-/// The recovered Raft state that [`Consensus`] starts from.
-#[derive(Debug)]
-pub(crate) struct InitialState {
-    pub(crate) hard_state: raftpb::HardState,
-    pub(crate) conf_state: raftpb::ConfState,
-    /// The index of the last entry that the snapshot covers.
-    pub(crate) snapshot_index: Index,
-    pub(crate) snapshot_term: Term,
-    /// Entries after the snapshot, oldest first.
-    pub(crate) entries: Vec<eraftpb::Entry>,
-    /// The entries up to the snapshot that the WAL still holds, as (first index, term) for each
-    /// term.
-    pub(crate) older: Vec<(Index, Term)>,
+/// The Raft state that WAL recovery found.
+#[derive(Clone, Debug, Default)]
+pub struct LogContents {
+    /// The last hard state.
+    pub hard_state: raftpb::HardState,
+    /// The index of the last valid snapshot record.
+    pub snapshot_index: Index,
+    /// The term of that snapshot record.
+    pub snapshot_term: Term,
+    /// The entries after that snapshot, without gaps.
+    pub entries: Vec<raftpb::Entry>,
+    /// The entries up to the snapshot that the WAL still holds and can serve to followers, as
+    /// (first index, term) for each term. They are ascending and contiguous up to the snapshot.
+    pub older: Vec<(Index, Term)>,
+}
+
+impl LogContents {
+    pub(crate) fn last_index(&self) -> Index {
+        let last = self.entries.last();
+        last.map_or(self.snapshot_index, |entry| Index(entry.index))
+    }
 }
 
 /// The results of one call to [`Consensus::step`].
@@ -89,14 +89,6 @@ pub(crate) struct StepOutcome {
     pub(crate) reads: Vec<(Bytes, Index)>,
 }
 
-/// A `Ready` whose messages are held until a WAL write is durable.
-#[derive(Debug)]
-struct PendingReady {
-    ready: u64,
-    write: WriteNumber,
-    messages: Vec<eraftpb::Message>,
-}
-
 /// One member's Raft state machine.
 pub(crate) struct Consensus {
     raw: RawNode<Log>,
@@ -107,16 +99,7 @@ pub(crate) struct Consensus {
     timeout_samples: u64,
     /// The term and role when the election timeout was last sampled, to detect changes.
     last_term_and_role: (u64, StateRole),
-    in_flight: VecDeque<PendingReady>,
-    /// The last write emitted to the driver.
-    last_write: WriteNumber,
-    /// The last write that requires an fsync. Later messages are held until it is durable.
-    last_sync_write: WriteNumber,
-    /// The last write known to be durable.
-    last_durable_write: WriteNumber,
-    /// A hard state that is not yet in the WAL. If only its commit index changed, it waits for the
-    /// next write.
-    commit_unwritten: Option<raftpb::HardState>,
+    writes: Writes,
     /// Followers' ReadIndex requests that arrived before this leader's first commit.
     deferred_reads: Vec<eraftpb::Message>,
     /// The number of ReadIndex requests received from followers, used to make their contexts
@@ -138,39 +121,26 @@ pub(crate) struct Consensus {
 impl std::fmt::Debug for Consensus {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let raft = &self.raw.raft;
-        write!(
-            f,
-            "Consensus {{ member: {:x}, term: {}, role: {:?}, ",
-            self.member, raft.term, raft.state
-        )?;
-        write!(
-            f,
-            "commit: {}, last: {} }}",
-            raft.raft_log.committed,
-            raft.raft_log.last_index()
-        )
+        f.debug_struct("Consensus")
+            .field("member", &format_args!("{:x}", self.member))
+            .field("term", &raft.term)
+            .field("role", &raft.state)
+            .field("commit", &raft.raft_log.committed)
+            .field("last", &raft.raft_log.last_index())
+            .finish()
     }
 }
 
 impl Consensus {
-    pub(crate) fn new(config: &Config, start: InitialState) -> Self {
-        let log = Log::new(
-            convert::hard_state_in(&start.hard_state),
-            convert::conf_state_in(&start.conf_state),
-            start.snapshot_index.0,
-            start.snapshot_term.0,
-            start
-                .older
-                .iter()
-                .map(|&(first, term)| (first.0, term.0))
-                .collect(),
-            start.entries,
-        );
+    /// Starts from a recovered log and the membership that has been applied.
+    pub(crate) fn new(config: &Config, start: LogContents, members: &raftpb::ConfState) -> Self {
+        let applied = start.snapshot_index.0;
+        let log = Log::new(start, convert::conf_state_in(members));
         let raft_config = raft::Config {
             id: config.member.0,
             election_tick: config.election_ticks as usize,
             heartbeat_tick: 1,
-            applied: start.snapshot_index.0,
+            applied,
             max_size_per_msg: config.append_bytes_max,
             max_inflight_msgs: APPENDS_IN_FLIGHT_MAX,
             check_quorum: true,
@@ -193,11 +163,7 @@ impl Consensus {
             election_ticks: u64::from(config.election_ticks),
             timeout_samples: 0,
             last_term_and_role: (0, StateRole::Follower),
-            in_flight: VecDeque::new(),
-            last_write: WriteNumber(0),
-            last_sync_write: WriteNumber(0),
-            last_durable_write: WriteNumber(0),
-            commit_unwritten: None,
+            writes: Writes::default(),
             deferred_reads: Vec::new(),
             read_sequence: 0,
             transfer: TransferState::default(),
@@ -229,21 +195,21 @@ impl Consensus {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Returns the first index that can still be read from the log.
-    pub(crate) fn first_index(&self) -> Index {
-        Index(self.raw.store().first())
-    }
-
     /// Whether this leader has committed an entry of its own term.
     pub(crate) fn has_committed_in_term(&self) -> bool {
-        self.raw.raft.commit_to_current_term() || museum::planted(Bug::ReadBeforeFirstCommit)
+        failpoint!(uncounted ReadBeforeFirstCommit => return true);
+        self.raw.raft.commit_to_current_term()
     }
 
-    /// Whether this leader can serve ReadIndex requests: it must have committed an entry in its
-    /// term and still be a member. With one voter left, raft-rs would let a removed leader skip the
-    /// quorum round, although that voter may have moved on alone.
+    /// Whether there is a leader that can serve ReadIndex requests. If that is this member, it must
+    /// have committed an entry in its term and still be a member. With one voter left, raft-rs
+    /// would let a removed leader skip the quorum round, although that voter may have moved on.
     pub(crate) fn can_confirm_reads(&self) -> bool {
-        self.has_committed_in_term() && !self.is_removed_leader()
+        if self.leader() == Some(MemberId(self.member)) {
+            self.has_committed_in_term() && !self.is_removed_leader()
+        } else {
+            self.leader().is_some()
+        }
     }
 
     pub(crate) fn is_single_voter(&self) -> bool {
@@ -291,9 +257,8 @@ impl Consensus {
     pub(crate) fn receive(&mut self, message: raftpb::Message) -> Result<(), ConvertError> {
         let message = convert::message_in(message)?;
         let kind = message.get_msg_type();
-        let is_timeout_during_restore =
-            kind == eraftpb::MessageType::MsgTimeoutNow && self.is_restoring();
-        if kind == eraftpb::MessageType::MsgSnapshot || is_timeout_during_restore {
+        let is_timeout_during_restore = kind == MessageType::MsgTimeoutNow && self.is_restoring();
+        if kind == MessageType::MsgSnapshot || is_timeout_during_restore {
             return Ok(());
         }
         if self.is_single_voter() && self.raw.raft.prs().get(message.from).is_none() {
@@ -301,12 +266,12 @@ impl Consensus {
         }
         let is_for_a_leader = matches!(
             kind,
-            eraftpb::MessageType::MsgAppendResponse | eraftpb::MessageType::MsgReadIndex
+            MessageType::MsgAppendResponse | MessageType::MsgReadIndex
         );
         if is_for_a_leader && self.is_removed_leader() {
             return Ok(());
         }
-        let is_read = kind == eraftpb::MessageType::MsgReadIndex;
+        let is_read = kind == MessageType::MsgReadIndex;
         if is_read && self.is_leader() && !self.has_committed_in_term() {
             self.deferred_reads.push(message);
             return Ok(());
@@ -316,13 +281,12 @@ impl Consensus {
         let Some(message) = message.and_then(|message| self.filter_stale_rejection(message)) else {
             return Ok(());
         };
-        #[cfg(feature = "museum")]
-        let message = self.inject_into_message(message);
+        failpoint!(let message = hook consensus::on_message(&mut self.raw.raft, message));
         let message = self.with_unique_context(message);
         // To its sender, a rejected message (dropped proposal, unknown peer) looks like message
         // loss.
         let is_accepted = self.raw.step(message).is_ok();
-        if is_read || kind == eraftpb::MessageType::MsgPropose {
+        if is_read || kind == MessageType::MsgPropose {
             self.mark_waiting(from, is_accepted && !is_read);
         }
         self.reseed();
@@ -336,8 +300,7 @@ impl Consensus {
             !self.is_leader() || self.has_committed_in_term(),
             "raft-rs drops the reads of a leader before its first commit"
         );
-        #[cfg(feature = "museum")]
-        self.inject_unconfirmed_read(&context);
+        failpoint!(hook consensus::skip_read_confirmation(&mut self.raw.raft, &context));
         self.raw.read_index(context);
         self.reseed();
     }
@@ -372,69 +335,6 @@ impl Consensus {
         }
     }
 
-    /// Marks all writes up to `number` as durable and sends the messages that were held for them.
-    pub(crate) fn on_written(&mut self, number: WriteNumber, out: &mut Vec<Output>) {
-        assert!(
-            number <= self.last_write,
-            "write {} was never emitted",
-            number.0
-        );
-        self.last_durable_write = self.last_durable_write.max(number);
-        let released = self
-            .in_flight
-            .partition_point(|waiting| waiting.write <= number);
-        let released: Vec<_> = self.in_flight.drain(..released).collect();
-        let Some(last) = released.last() else { return };
-        let ready = last.ready;
-        self.mark_persisted(ready);
-        self.finish_restore(number);
-        self.reseed();
-        for message in released.into_iter().flat_map(|waiting| waiting.messages) {
-            send(message, out);
-        }
-    }
-
-    /// Emits the WAL write for the bootstrap entries, which are already in the in-memory log.
-    pub(crate) fn write_bootstrap(
-        &mut self,
-        entries: Vec<raftpb::Entry>,
-        hard_state: raftpb::HardState,
-        out: &mut Vec<Output>,
-    ) {
-        let number = self.next_write(true);
-        let hard_state = Some(hard_state);
-        out.push(Output::Write(Write {
-            number,
-            entries,
-            hard_state,
-            must_sync: true,
-            ..Write::default()
-        }));
-    }
-
-    /// Emits a checkpoint's snapshot record, with a hard state that makes it valid (commit >= its
-    /// index). Entries before `purge_before` may be purged once the write is durable.
-    pub(crate) fn write_snapshot_record(
-        &mut self,
-        record: SnapshotRecord,
-        purge_before: Index,
-        out: &mut Vec<Output>,
-    ) {
-        self.commit_unwritten = None;
-        self.retained_from = self.retained_from.max(purge_before);
-        let number = self.next_write(true);
-        let hard_state = Some(convert::hard_state_out(&self.raw.raft.hard_state()));
-        let write = Write {
-            number,
-            hard_state,
-            snapshot: Some(record),
-            purge_before: Some(self.retained_from),
-            must_sync: true,
-            ..Write::default()
-        };
-        out.push(Output::Write(write));
-    }
-
     /// Processes one raft-rs `Ready`. Returns `None` if there is no work until the next input.
     pub(crate) fn step(&mut self, out: &mut Vec<Output>) -> Option<StepOutcome> {
         if !self.deferred_reads.is_empty() && (!self.is_leader() || self.has_committed_in_term()) {
@@ -447,8 +347,7 @@ impl Consensus {
             }
         }
         self.release_held();
-        #[cfg(feature = "museum")]
-        self.inject_early_commit();
+        failpoint!(hook consensus::commit_early(&mut self.raw.raft));
         if !self.raw.has_ready() {
             return None;
         }
@@ -456,7 +355,7 @@ impl Consensus {
         for message in ready.take_messages() {
             send(message, out);
         }
-        let progress = StepOutcome {
+        let outcome = StepOutcome {
             is_restored: !ready.snapshot().is_empty(),
             committed: ready.take_committed_entries(),
             reads: ready
@@ -467,79 +366,7 @@ impl Consensus {
         };
         self.persist_ready(ready, out);
         self.reseed();
-        Some(progress)
-    }
-
-    /// Emits the WAL write for a `Ready` and holds the messages that depend on it.
-    fn persist_ready(&mut self, mut ready: raft::Ready, out: &mut Vec<Output>) {
-        let entries = ready.take_entries();
-        #[cfg(feature = "museum")]
-        self.inject_change_at_append(&entries);
-        let accepted = (!ready.snapshot().is_empty()).then(|| self.restart_log(&ready));
-        if let Some(hard_state) = ready.hs() {
-            self.raw.mut_store().set_hard_state(hard_state.clone());
-            self.commit_unwritten = Some(convert::hard_state_out(hard_state));
-        }
-        let needs_write = ready.must_sync()
-            && (!entries.is_empty() || accepted.is_some() || !museum::strikes(Bug::VoteUnsynced));
-        if needs_write {
-            let number = self.next_write(true);
-            let mut write = Write {
-                number,
-                entries: entries.iter().map(convert::entry_out).collect(),
-                hard_state: self.commit_unwritten.take(),
-                must_sync: true,
-                ..Write::default()
-            };
-            if let Some(AcceptedSnapshot { record, install }) = accepted {
-                let index = record.index.0;
-                assert!(
-                    write.hard_state.is_some_and(|state| state.commit >= index),
-                    "the hard state commits the snapshot's index"
-                );
-                self.restoring = Some(RestoringSnapshot {
-                    index,
-                    write: number,
-                });
-                self.retained_from = record.index.next();
-                write.purge_before = Some(self.retained_from);
-                write.install = Some(Box::new(install));
-                write.snapshot = Some(record);
-            }
-            out.push(Output::Write(write));
-        }
-        let has_unsynced_write = self.last_sync_write > self.last_durable_write;
-        let follows_unsynced_write = entries.is_empty() && has_unsynced_write;
-        self.raw.mut_store().append(entries);
-        // Only a leader sends snapshots.
-        let (immediate, waiting) = ready
-            .take_persisted_messages()
-            .into_iter()
-            .filter(|message| message.get_msg_type() != eraftpb::MessageType::MsgSnapshot)
-            .partition(|message| {
-                can_send_before_sync(message)
-                    || follows_unsynced_write && museum::strikes(Bug::AnswerBeforeSync)
-            });
-        for message in immediate {
-            send(message, out);
-        }
-        let number = ready.number();
-        self.raw.advance_append_async(ready);
-        let skips_sync_wait = has_unsynced_write
-            && self.is_single_voter()
-            && museum::strikes(Bug::SingleVoterCommitsUnsynced);
-        if has_unsynced_write && !skips_sync_wait {
-            self.in_flight.push_back(PendingReady {
-                ready: number,
-                write: self.last_sync_write,
-                messages: waiting,
-            });
-        } else {
-            self.mark_persisted(number);
-            for message in waiting {
-                send(message, out);
-            }
-        }
+        Some(outcome)
     }
 
     /// Reports that entries up to `index` are applied, and trims the log cache to
@@ -549,43 +376,18 @@ impl Consensus {
         self.raw.mut_store().shrink(index.0, window_bytes_max);
     }
 
-    /// Tells raft-rs that every `Ready` up to number `ready` is durable.
-    fn mark_persisted(&mut self, ready: u64) {
-        if !self.is_removed_leader() {
-            self.raw.on_persist_ready(ready);
-        }
-    }
-
     /// Whether this member is still leader after its own removal. raft-rs has no progress record
     /// for such a leader and would panic on the next commit. Its heartbeats still tell the
     /// followers that the removal is committed.
     fn is_removed_leader(&self) -> bool {
         self.is_leader() && self.raw.raft.prs().get(self.member).is_none()
     }
-
-    fn next_write(&mut self, must_sync: bool) -> WriteNumber {
-        self.last_write = WriteNumber(self.last_write.0 + 1);
-        if must_sync {
-            self.last_sync_write = self.last_write;
-        }
-        self.last_write
-    }
-}
-
-/// Whether a follower may send `message` before its WAL is synced. These messages make no claim
-/// about term, vote or log that a crash could invalidate. etcd's Raft also sends them immediately.
-fn can_send_before_sync(message: &eraftpb::Message) -> bool {
-    use eraftpb::MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex, MsgReadIndexResp};
-    matches!(
-        message.get_msg_type(),
-        MsgHeartbeatResponse | MsgReadIndex | MsgReadIndexResp | MsgPropose
-    )
 }
 
 fn send(mut message: eraftpb::Message, out: &mut Vec<Output>) {
     read_contexts::strip_prefix(&mut message);
     let to = MemberId(message.to);
-    let is_snapshot = message.get_msg_type() == eraftpb::MessageType::MsgSnapshot;
+    let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
     let message = convert::message_out(message);
     out.push(if is_snapshot {
         Output::SendSnapshot { to, message }
@@ -599,11 +401,6 @@ pub(crate) fn conf_change_payload(entry: &eraftpb::Entry) -> Bytes {
     convert::payload(entry)
 }
 
-/// Converts etcd's entries to raft-rs entries.
-pub(crate) fn entries_in(entries: Vec<raftpb::Entry>) -> Result<Vec<eraftpb::Entry>, ConvertError> {
-    let mut converted = Vec::with_capacity(entries.len());
-    for entry in entries {
-        converted.push(convert::entry_in(entry)?);
-    }
-    Ok(converted)
+pub(crate) fn is_conf_change(entry: &eraftpb::Entry) -> bool {
+    entry.get_entry_type() == eraftpb::EntryType::EntryConfChange
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb;
 
 use super::{Consensus, conf_change_tag};
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 use crate::types::{Index, MemberId, Term};
 
 /// The payload of a log entry to propose.
@@ -39,8 +39,7 @@ impl Consensus {
         if self.waits_for_successor(&entries) {
             return false;
         }
-        #[cfg(feature = "museum")]
-        self.inject_overlapping_change(&entries);
+        failpoint!(hook consensus::allow_overlapping_change(&mut self.raw.raft, &entries));
         let mut message = eraftpb::Message {
             from: self.member,
             entries: entries.into(),
@@ -58,24 +57,19 @@ impl Consensus {
     /// Whether raft-rs would drop a new conf change: either the previous one is not applied yet, or
     /// this new leader cannot yet rule out a pending one.
     pub(crate) fn has_pending_change(&self) -> bool {
-        self.is_leader()
-            && self.raw.raft.has_pending_conf()
-            && !museum::planted(Bug::ChangeBeforeCommit)
+        failpoint!(uncounted ChangeBeforeCommit => return false);
+        self.is_leader() && self.raw.raft.has_pending_conf()
     }
 }
 
 fn entry_of(proposal: Proposal) -> eraftpb::Entry {
-    let (kind, data) = match proposal {
-        Proposal::Request(data) => (eraftpb::EntryType::EntryNormal, data),
-        Proposal::Change(data) => (
-            eraftpb::EntryType::EntryConfChange,
-            conf_change_tag::hide_type(&data),
-        ),
-    };
-    let mut entry = eraftpb::Entry {
-        data,
-        ..eraftpb::Entry::default()
-    };
-    entry.set_entry_type(kind);
+    let mut entry = eraftpb::Entry::default();
+    match proposal {
+        Proposal::Request(data) => entry.data = data,
+        Proposal::Change(data) => {
+            entry.set_entry_type(eraftpb::EntryType::EntryConfChange);
+            entry.data = conf_change_tag::hide_type(&data);
+        }
+    }
     entry
 }

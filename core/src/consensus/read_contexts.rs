@@ -11,7 +11,7 @@ use bytes::{BufMut as _, BytesMut};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
-use crate::museum::{self, Bug};
+use crate::museum::failpoint;
 
 const PREFIX_BYTES: usize = size_of::<u64>();
 
@@ -22,9 +22,8 @@ impl Consensus {
         if message.get_msg_type() != MessageType::MsgReadIndex || !self.is_leader() {
             return message;
         }
-        if !museum::planted(Bug::ReadContextUsedAgain) {
-            self.read_sequence += 1;
-        }
+        self.read_sequence += 1;
+        failpoint!(uncounted ReadContextUsedAgain => self.read_sequence -= 1);
         for entry in message.entries.iter_mut() {
             let mut context = BytesMut::with_capacity(PREFIX_BYTES + entry.data.len());
             context.put_u64(self.read_sequence);

@@ -13,22 +13,22 @@ use quorate_proto::raftpb;
 use raft::eraftpb;
 
 use super::{Consensus, convert};
-use crate::boundary::SnapshotRecord;
+use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::Install;
 use crate::types::{Index, MemberId, WriteNumber};
 
 /// A snapshot that raft-rs has accepted, and whose WAL write has not been emitted yet.
 #[derive(Debug)]
 pub(super) struct AcceptedSnapshot {
-    pub(super) record: SnapshotRecord,
-    pub(super) install: Install,
+    record: SnapshotRecord,
+    install: Install,
 }
 
 /// A snapshot whose WAL write is in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RestoringSnapshot {
-    pub(super) index: u64,
-    pub(super) write: WriteNumber,
+    index: u64,
+    write: WriteNumber,
 }
 
 impl Consensus {
@@ -106,10 +106,7 @@ impl Consensus {
 
     /// Resets the log to the snapshot in `ready`.
     pub(super) fn restart_log(&mut self, ready: &raft::Ready) -> AcceptedSnapshot {
-        let accepted = self
-            .accepted
-            .take()
-            .expect("raft-rs only restores a snapshot that was accepted");
+        let accepted = self.accepted.take().expect("a snapshot was accepted");
         let metadata = ready.snapshot().get_metadata();
         assert_eq!(
             metadata.index, accepted.record.index.0,
@@ -122,12 +119,26 @@ impl Consensus {
         accepted
     }
 
+    /// Adds the snapshot's installation and its WAL record to `write`.
+    pub(super) fn begin_restore(&mut self, snapshot: AcceptedSnapshot, write: &mut Write) {
+        let index = snapshot.record.index.0;
+        assert!(
+            write.hard_state.is_some_and(|state| state.commit >= index),
+            "the hard state commits the snapshot's index"
+        );
+        self.restoring = Some(RestoringSnapshot {
+            index,
+            write: write.number,
+        });
+        self.retained_from = snapshot.record.index.next();
+        write.purge_before = Some(self.retained_from);
+        write.install = Some(Box::new(snapshot.install));
+        write.snapshot = Some(snapshot.record);
+    }
+
     /// Marks the snapshot as applied in raft-rs if write `number` has made it durable.
     pub(super) fn finish_restore(&mut self, number: WriteNumber) {
-        if let Some(done) = self
-            .restoring
-            .take_if(|restoring| restoring.write <= number)
-        {
+        if let Some(done) = self.restoring.take_if(|it| it.write <= number) {
             self.raw.advance_apply_to(done.index);
         }
     }
@@ -135,9 +146,7 @@ impl Consensus {
     /// Returns a member's match index, or `None` if the member is unknown or this node is not the
     /// leader.
     pub(crate) fn matched(&self, member: MemberId) -> Option<Index> {
-        let progress = self.raw.raft.prs().get(member.0);
-        progress
-            .filter(|_| self.is_leader())
-            .map(|progress| Index(progress.matched))
+        let progress = self.raw.raft.prs().get(member.0)?;
+        self.is_leader().then_some(Index(progress.matched))
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, MessageType};
+use quorate_proto::raftpb::{ConfState, Entry, Message, MessageType};
 use raft::ProgressState;
 
 use super::*;
 use crate::boundary::RequestIds;
-use crate::types::{ClusterId, Time};
+use crate::types::{ClusterId, Time, WriteNumber};
 
 /// Creates member 1 of three, with `entries` durable entries of term 1. Each append carries one
 /// entry.
@@ -34,22 +34,12 @@ fn member(entries: u64) -> Consensus {
         client_urls: Vec::new(),
         request_ids: RequestIds::new(MemberId(1), 0, 0, 1),
     };
-    let start = InitialState {
-        hard_state: HardState {
-            term: 1,
-            vote: 0,
-            commit: 0,
-        },
-        conf_state: ConfState {
-            voters: vec![1, 2, 3],
-            ..ConfState::default()
-        },
-        snapshot_index: Index(0),
-        snapshot_term: Term(0),
-        entries: entries_in((1..=entries).map(|index| entry(index, 1)).collect()).unwrap(),
-        older: Vec::new(),
-    };
-    Consensus::new(&config, start)
+    let mut start = LogContents::default();
+    start.hard_state.term = 1;
+    start
+        .entries
+        .extend((1..=entries).map(|index| entry(index, 1)));
+    Consensus::new(&config, start, &ConfState::simple(vec![1, 2, 3], vec![]))
 }
 
 fn entry(index: u64, term: u64) -> Entry {
@@ -64,6 +54,14 @@ fn message(kind: MessageType, from: u64, term: u64) -> Message {
         to: 1,
         term,
         ..Message::default()
+    }
+}
+
+/// Builds a peer's acknowledgment of the entries up to `index`, in term 2.
+fn acknowledgment(from: u64, index: u64) -> Message {
+    Message {
+        index,
+        ..message(MessageType::MsgAppResp, from, 2)
     }
 }
 
@@ -123,10 +121,7 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
     let resent = leader.deliver(rejection.clone());
     assert_eq!(sent(&resent, 2), [(MessageType::MsgApp, 4)]);
     for index in 5..=10 {
-        leader.deliver(Message {
-            index,
-            ..message(MessageType::MsgAppResp, 2, 2)
-        });
+        leader.deliver(acknowledgment(2, index));
     }
     leader.report_unreachable(MemberId(2));
     // The leader is probing again when a duplicate of the first rejection arrives.
@@ -143,17 +138,13 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
 fn the_entries_of_an_append_always_follow_its_previous_index() {
     let mut leader = member(10);
     leader.elect();
-    let response = |index| Message {
-        index,
-        ..message(MessageType::MsgAppResp, 2, 2)
-    };
-    leader.deliver(response(4));
+    leader.deliver(acknowledgment(2, 4));
     // Before the next `Ready`: a heartbeat response queues an empty append, then a rejection
     // makes the leader send older entries again.
     let rejection = Message {
         reject: true,
         reject_hint: 4,
-        ..response(6)
+        ..acknowledgment(2, 6)
     };
     for message in [message(MessageType::MsgHeartbeatResp, 2, 2), rejection] {
         leader.receive(message).unwrap();
@@ -267,11 +258,7 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
     let mut leader = member(10);
     leader.elect();
     leader.written(2);
-    let caught_up = Message {
-        index: 11,
-        ..message(MessageType::MsgAppResp, 2, 2)
-    };
-    leader.deliver(caught_up);
+    leader.deliver(acknowledgment(2, 11));
     assert!(leader.has_committed_in_term());
     let request = Message {
         entries: vec![Entry::normal(0, 0, Bytes::from_static(b"first"))],
@@ -319,10 +306,7 @@ fn commit_index_is_piggybacked_unless_a_follower_waits() {
     let commit = |leader: &mut Consensus, write: u64, index: u64| {
         leader.written(write);
         for from in [2, 3] {
-            leader.deliver(Message {
-                index,
-                ..message(MessageType::MsgAppResp, from, 2)
-            });
+            leader.deliver(acknowledgment(from, index));
         }
         assert_eq!(leader.committed(), Index(index));
     };
@@ -341,7 +325,7 @@ fn commit_index_is_piggybacked_unless_a_follower_waits() {
     assert_eq!(leader.notify_deadline(), Time::NEVER);
 
     leader.deliver(Message {
-        entries: vec![Entry::normal(0, 0, Bytes::from_static(b"passed on"))],
+        entries: vec![Entry::normal(0, 0, Bytes::from_static(b"forwarded"))],
         ..message(MessageType::MsgProp, 2, 0)
     });
     commit(&mut leader, 4, 4);
@@ -356,15 +340,7 @@ fn unreadable_entries_are_not_requested_again() {
     member.raw.mut_store().shrink(7, 0);
     member.retained_from = Index(3);
     member.on_entries_read(Index(2), Vec::new());
-    assert_eq!(
-        member.first_index(),
-        Index(3),
-        "earlier entries were purged"
-    );
+    assert_eq!(member.raw.store().first(), 3, "earlier entries are purged");
     member.on_entries_read(Index(3), Vec::new());
-    assert_eq!(
-        member.first_index(),
-        Index(8),
-        "only the cached entries remain"
-    );
+    assert_eq!(member.raw.store().first(), 8, "only cached entries remain");
 }

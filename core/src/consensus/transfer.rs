@@ -13,7 +13,8 @@ use prost::Message as _;
 use quorate_proto::raftpb;
 use raft::{ProgressState, eraftpb};
 
-use super::{Consensus, conf_change_payload};
+use super::{Consensus, conf_change_payload, is_conf_change};
+use crate::member::is_removal_of;
 use crate::types::{MemberId, Term};
 
 /// The maximum number of held proposal messages. Further ones are dropped, as raft-rs would do.
@@ -37,20 +38,12 @@ impl Consensus {
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
-        let mut best: Option<(bool, u64, u64)> = None;
-        for (&id, progress) in prs
-            .iter()
-            .filter(|&(&id, _)| id != self.member && voters.contains(id))
-        {
-            // A dead member stays `recent_active` for an election timeout, but an unreachable one
-            // leaves the `Replicate` state. The ID breaks ties, so map order does not matter.
-            let is_replicating = progress.state == ProgressState::Replicate;
-            let score = (is_replicating, progress.matched, id);
-            if progress.recent_active && best.is_none_or(|found| score > found) {
-                best = Some(score);
-            }
-        }
-        best.map(|(_, _, id)| MemberId(id))
+        let others = prs.iter().filter(|(id, _)| **id != self.member);
+        let active = others.filter(|(id, it)| voters.contains(**id) && it.recent_active);
+        // A dead member stays `recent_active` for an election timeout, but an unreachable one
+        // leaves the `Replicate` state. The ID breaks ties, so map order does not matter.
+        let scores = active.map(|(id, it)| (it.state == ProgressState::Replicate, it.matched, *id));
+        scores.max().map(|(_, _, id)| MemberId(id))
     }
 
     pub(crate) fn transfer_leader(&mut self, to: MemberId) {
@@ -85,9 +78,7 @@ impl Consensus {
     /// Whether raft-rs would drop these proposals, because a leadership transfer is in progress or
     /// they contain a conf change while another one is pending.
     fn must_wait(&mut self, entries: &[eraftpb::Entry]) -> bool {
-        let is_change =
-            |entry: &eraftpb::Entry| entry.get_entry_type() == eraftpb::EntryType::EntryConfChange;
-        self.has_pending_change() && entries.iter().any(is_change)
+        self.has_pending_change() && entries.iter().any(is_conf_change)
             || self.waits_for_successor(entries)
     }
 
@@ -147,10 +138,8 @@ impl Consensus {
 
     /// Whether an entry removes this member.
     fn removes_self(&self, entry: &eraftpb::Entry) -> bool {
-        entry.get_entry_type() == eraftpb::EntryType::EntryConfChange
-            && raftpb::ConfChange::decode(conf_change_payload(entry)).is_ok_and(|change| {
-                change.kind() == Ok(raftpb::ConfChangeType::ConfChangeRemoveNode)
-                    && change.node_id == self.member
-            })
+        is_conf_change(entry)
+            && raftpb::ConfChange::decode(conf_change_payload(entry))
+                .is_ok_and(|change| is_removal_of(&change, MemberId(self.member)))
     }
 }

@@ -316,6 +316,16 @@ pub(crate) fn conf_change(id: u64, change: &MembersChange) -> ConfChange {
     }
 }
 
+/// The number of voters that form a majority.
+pub(crate) fn quorum(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+/// Whether `change` removes `member`.
+pub(crate) fn is_removal_of(change: &ConfChange, member: MemberId) -> bool {
+    change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode) && change.node_id == member.0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@
 /// | `failpoint!(Name if condition => let x = value)` | Shadows `x` with a wrong value |
 /// | `failpoint!(hook module::function(..))` | Calls a longer bug in a submodule of `museum` |
 /// | `failpoint!(let x = hook module::function(..))` | Shadows `x` with the result of that call |
+/// | `failpoint!(return hook module::function(..))` | Returns `x` if that call gives `Some(x)` |
 ///
 /// `Name` is a variant of [`Bug`](super::Bug), and `if condition` is optional. The bug triggers,
 /// and the trigger is counted, only where the condition holds. `uncounted Name => action` does not
@@ -20,6 +21,11 @@ macro_rules! failpoint {
     };
     (let $name:ident = hook $($call:tt)+) => {
         let $name = $crate::museum::$($call)+;
+    };
+    (return hook $($call:tt)+) => {
+        if let Some(result) = $crate::museum::$($call)+ {
+            return result;
+        }
     };
     (uncounted $bug:ident => $action:expr) => {
         if $crate::museum::planted($crate::museum::Bug::$bug) {

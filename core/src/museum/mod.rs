@@ -8,9 +8,13 @@
 
 #[cfg(feature = "museum")]
 mod catalog;
+#[cfg(feature = "museum")]
+pub(crate) mod consensus;
 mod failpoint;
 #[cfg(feature = "museum")]
 mod mutants;
+#[cfg(feature = "museum")]
+pub(crate) mod node;
 #[cfg(feature = "museum")]
 pub(crate) mod storage;
 #[cfg(feature = "museum")]

@@ -1,15 +1,18 @@
 //! The apply loop: decodes committed entries, applies them and replies to the waiting requests.
 
+use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::{decode, raftpb};
 use raft::eraftpb;
 
-use super::{Node, measure};
+use super::{Node, measure, versions};
 use crate::apply::kv::ResponseMode;
 use crate::apply::{ApplyError, ApplyResult, entry};
 use crate::boundary::{Output, Response};
 use crate::consensus;
 use crate::error::RequestError;
+use crate::member::is_removal_of;
+use crate::member::version::major_minor;
 use crate::mvcc::{BackingFile, PREFETCHED_KEYS};
 use crate::types::{Index, MemberId, Term, Ticket};
 
@@ -18,48 +21,44 @@ impl Node {
         let Some(last) = entries.last().map(|entry| Index(entry.index)) else {
             return;
         };
-        self.metrics.begin_batch(last > self.recovered_last);
+        self.cx.metrics.begin_batch(last > self.cx.recovered_last);
         // Entries replayed at startup point into memory-mapped WAL segments.
-        let is_replayed = self.state.index < self.recovered_last;
+        let is_replayed = self.cx.state.index < self.cx.recovered_last;
         let source = is_replayed.then(|| BackingFile::new("member/wal", None));
-        self.state.store.set_backing_file(source);
+        self.cx.state.store.set_backing_file(source);
         for (number, entry) in entries.iter().enumerate() {
             if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
                 self.prefetch_keys(&entries[number..]);
             }
-            // The checkpoint may be ahead of the WAL's snapshot record, so skip entries that it
-            // contains.
-            if entry.index <= self.state.index.0 {
-                if entry.index > self.state.membership_index().0
-                    && let Err(error) = self.catch_up_membership(entry)
-                {
-                    return self.stop(error.to_string());
-                }
-                continue;
-            }
-            assert_eq!(
-                entry.index,
-                self.state.index.0 + 1,
-                "entries are applied in order, without gaps"
-            );
-            self.state.index = Index(entry.index);
-            self.state.term = Term(entry.term);
-            self.state.store.begin_entry(self.state.index);
-            let bytes = entry.data.len() as u64 + 64;
-            self.checkpoints.bytes_since = self.checkpoints.bytes_since.saturating_add(bytes);
-            if let Err(error) = self.apply_entry(entry) {
-                return self.stop(error.to_string());
+            if let Err(error) = self.apply_or_skip(entry) {
+                return self.cx.lifecycle.stop(error.to_string(), &mut self.cx.out);
             }
         }
         // A sole member has no followers to cache entries for. A new member catches up from the
         // WAL.
-        let is_alone = self.state.membership.members().count() <= 1;
-        let window_bytes_max = if is_alone {
-            0
-        } else {
-            self.config.log_bytes_in_memory_max
+        let cache_bytes_max = match self.cx.state.membership.members().count() {
+            0 | 1 => 0,
+            _ => self.cx.config.log_bytes_in_memory_max,
         };
-        self.consensus.on_applied(last, window_bytes_max);
+        self.cx.consensus.on_applied(last, cache_bytes_max);
+    }
+
+    /// Applies the next entry, unless the checkpoint contains it. The checkpoint may be ahead of
+    /// the WAL's snapshot record.
+    fn apply_or_skip(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
+        let (state, index) = (&mut self.cx.state, Index(entry.index));
+        if index <= state.index {
+            if index > state.membership_index() {
+                self.catch_up_membership(entry)?;
+            }
+            return Ok(());
+        }
+        assert_eq!(index, state.index.next(), "gap in the applied entries");
+        state.index = index;
+        state.term = Term(entry.term);
+        state.store.begin_entry(index);
+        self.checkpoints.on_entry_applied(entry.data.len());
+        self.apply_entry(entry)
     }
 
     /// Applies an entry to the membership only: etcd had applied it to the store before its WAL
@@ -67,29 +66,31 @@ impl Node {
     fn catch_up_membership(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
         let is_normal = entry.get_entry_type() == eraftpb::EntryType::EntryNormal;
         let data = is_normal.then_some(&entry.data);
-        self.state
-            .catch_up_membership(Index(entry.index), Term(entry.term), data);
+        let (index, term) = (Index(entry.index), Term(entry.term));
+        self.cx.state.catch_up_membership(index, term, data);
         if !is_normal {
             return self.apply_entry(entry);
         }
-        self.announce_peers();
+        self.announcer.on_members_changed(&mut self.cx);
         Ok(())
     }
 
-    fn apply_v2(&mut self, data: &bytes::Bytes) {
-        if let Some(member) = self.state.apply_v2(data) {
-            self.announce_peers();
+    fn apply_v2(&mut self, data: &Bytes) {
+        if let Some(member) = self.cx.state.apply_v2(data) {
+            self.announcer.on_members_changed(&mut self.cx);
             // A replayed entry was written by etcd, and may list different client URLs than this
             // process has.
-            let is_new = self.state.index > self.recovered_last;
-            self.upkeep.is_published |= is_new && member == self.config.member;
+            let is_new = self.cx.state.index > self.cx.recovered_last;
+            if is_new && member == self.cx.config.member {
+                self.upkeep.on_published();
+            }
         }
     }
 
     fn prefetch_keys(&self, upcoming: &[eraftpb::Entry]) {
         if upcoming.len() > 1 {
             let key = |number| entry::first_key(&upcoming.get::<usize>(number)?.data);
-            self.state.store.prefetch(&std::array::from_fn(key));
+            self.cx.state.store.prefetch(&std::array::from_fn(key));
         }
     }
 
@@ -98,7 +99,7 @@ impl Node {
         let fail = |reason: String| ApplyError { index, reason };
         match entry.get_entry_type() {
             eraftpb::EntryType::EntryNormal if entry.data.is_empty() => {
-                self.on_empty_entry(Term(entry.term));
+                self.leases.on_empty_entry(&mut self.cx, Term(entry.term));
                 Ok(())
             }
             eraftpb::EntryType::EntryNormal => {
@@ -124,132 +125,92 @@ impl Node {
         }
     }
 
-    /// Starts lease expiration on a new leader. The first empty entry of a term is the leader's
-    /// no-op, so all earlier terms are applied by then. Later empty entries replace conf changes
-    /// that raft-rs rejected. They are ignored, because restarting the lease timers again would
-    /// revive expired leases.
-    fn on_empty_entry(&mut self, term: Term) {
-        let is_leader = self.consensus.is_leader() && self.consensus.term() == term;
-        if is_leader && self.leadership.lessor_promoted_term != Some(term) {
-            self.leadership.lessor_promoted_term = Some(term);
-            let extend = self.config.tick * self.config.election_ticks;
-            self.state.lessor.promote(self.now, extend);
-        }
-    }
-
     fn apply_request(&mut self, request: &pb::InternalRaftRequest) -> Result<(), ApplyError> {
-        let ticket = Ticket(
-            request
-                .header
-                .as_ref()
-                .map_or(request.id, |header| header.id),
-        );
-        let had_no_space = self.state.has_alarm(pb::AlarmType::Nospace);
-        let response_mode = if self.proposals.is_open(ticket) {
+        let cx = &mut self.cx;
+        let ticket = Ticket(request.header.as_ref().map_or(request.id, |it| it.id));
+        let had_no_space = cx.state.has_alarm(pb::AlarmType::Nospace);
+        let mode = if cx.proposals.is_open(ticket) {
             ResponseMode::Wanted
         } else {
             ResponseMode::Unwanted
         };
         if let Some(set) = &request.cluster_version_set {
-            self.on_cluster_version(&set.ver)?;
-        }
-        let started_at = self.metrics.start_time();
-        let quota_bytes = self.config.quota_bytes;
-        let applied = self
-            .state
-            .apply(self.now, quota_bytes, request, response_mode)?;
-        self.metrics
-            .applied(started_at, measure::operation(request), &applied);
-        if applied == Err(RequestError::NoSpace) && !had_no_space {
-            self.upkeep.wants_no_space_alarm = true;
-        }
-        if request.alarm.is_some() {
-            self.refresh_alarms();
-            // The active alarm covers all earlier rejections. A leftover request would raise it
-            // again after an operator has freed space and disarmed it.
-            if self.state.has_alarm(pb::AlarmType::Nospace) {
-                self.upkeep.wants_no_space_alarm = false;
+            versions::check_supported(&cx.state, &set.ver)?;
+            if major_minor(&set.ver) < versions::cluster_version(&cx.state) {
+                self.checkpoints.on_downgrade(cx.state.index);
             }
         }
-        self.announce_tokens();
-        if let Some(set) = &request.cluster_member_attr_set {
-            self.announce_peers();
-            self.upkeep.is_published |= MemberId(set.member_id) == self.config.member;
+        let started_at = cx.metrics.start_time();
+        let quota_bytes = cx.config.quota_bytes;
+        let applied = cx.state.apply(cx.now, quota_bytes, request, mode)?;
+        let operation = measure::operation(request);
+        cx.metrics.applied(started_at, operation, &applied);
+        if applied == Err(RequestError::NoSpace) && !had_no_space {
+            self.upkeep.on_quota_exceeded();
         }
-        let physical = request
-            .compaction
-            .is_some_and(|compaction| compaction.physical);
-        self.reply_to_proposal(ticket, applied, physical);
+        self.announce_effects(request);
+        let is_physical = request.compaction.is_some_and(|it| it.physical);
+        self.reply_to_proposal(ticket, applied, is_physical);
         Ok(())
     }
 
-    /// Emits auth token changes, except during WAL replay, where a restart would extend the
-    /// lifetime of old tokens.
-    fn announce_tokens(&mut self) {
-        let changes = self.state.auth.take_token_changes();
-        if self.state.index > self.recovered_last {
-            self.out.extend(changes.into_iter().map(Output::Token));
+    /// Passes on what an applied request changed outside the store: alarms, tokens and members.
+    fn announce_effects(&mut self, request: &pb::InternalRaftRequest) {
+        let cx = &mut self.cx;
+        if request.alarm.is_some() {
+            self.announcer.on_alarms_changed(cx);
+            if cx.state.has_alarm(pb::AlarmType::Nospace) {
+                self.upkeep.on_no_space_alarm();
+            }
+        }
+        let changes = cx.state.auth.take_token_changes();
+        // During WAL replay, emitting the changes would extend the lifetime of old tokens.
+        if cx.state.index > cx.recovered_last {
+            cx.out.extend(changes.into_iter().map(Output::Token));
+        }
+        if let Some(set) = &request.cluster_member_attr_set {
+            self.announcer.on_members_changed(cx);
+            if MemberId(set.member_id) == cx.config.member {
+                self.upkeep.on_published();
+            }
         }
     }
 
-    fn reply_to_proposal(&mut self, ticket: Ticket, applied: ApplyResult, physical: bool) {
-        if !self.proposals.close(ticket) {
+    fn reply_to_proposal(&mut self, ticket: Ticket, applied: ApplyResult, is_physical: bool) {
+        if !self.cx.proposals.close(ticket) {
             return;
         }
         match applied {
-            // The compaction is applied, so it must not time out, however long removing its rows
-            // takes.
-            Ok(response) if physical && self.state.store.is_compacting() => {
-                self.compactions.push((ticket, response))
+            Ok(response) if is_physical && self.cx.state.store.is_compacting() => {
+                self.upkeep.reply_after_compaction(ticket, response);
             }
-            applied => self.reply(ticket, applied),
-        }
-    }
-
-    /// Replies to the physical compactions that were waiting for their rows to be removed.
-    pub(super) fn reply_to_compactions(&mut self) {
-        for (ticket, response) in std::mem::take(&mut self.compactions) {
-            self.reply(ticket, Ok(response));
+            applied => self.cx.reply(ticket, applied),
         }
     }
 
     fn apply_conf_change(&mut self, mut change: raftpb::ConfChange) -> Result<(), String> {
+        let cx = &mut self.cx;
         let ticket = Ticket(change.id.unwrap_or_default());
-        let removes_self = change.kind() == Ok(raftpb::ConfChangeType::ConfChangeRemoveNode)
-            && change.node_id == self.config.member.0;
-        let result = self
-            .state
-            .membership
-            .apply(&change, self.config.learners_max);
+        let result = cx.state.membership.apply(&change, cx.config.learners_max);
         if result.is_err() {
             // Raft must still see the change complete. A change for member 0 is a no-op.
-            change = raftpb::ConfChange::new(
-                0,
-                raftpb::ConfChangeType::ConfChangeAddNode,
-                0,
-                bytes::Bytes::new(),
-            );
+            let kind = raftpb::ConfChangeType::ConfChangeAddNode;
+            change = raftpb::ConfChange::new(0, kind, 0, Bytes::new());
         }
-        let conf_state = self
-            .consensus
-            .apply_conf_change(&change)
-            .map_err(|error| error.to_string())?;
+        let conf_state = cx.consensus.apply_conf_change(&change);
         assert_eq!(
-            conf_state,
-            self.state.membership.conf_state(),
+            conf_state.map_err(|error| error.to_string())?,
+            cx.state.membership.conf_state(),
             "Raft's voters and learners (left) differ from the stored membership (right)"
         );
-        self.announce_peers();
-        self.active_since
-            .retain(|member, _| self.state.membership.member(*member).is_some());
-        if self.proposals.close(ticket) {
-            let members = result
-                .clone()
-                .map(|()| Response::Members(self.members.to_vec()));
-            self.reply(ticket, members);
+        self.announcer.on_members_changed(cx);
+        self.reconfiguration.on_change_applied(cx);
+        if cx.proposals.close(ticket) {
+            let members = self.announcer.lists().members.to_vec();
+            cx.reply(ticket, result.map(|()| Response::Members(members)));
         }
-        if removes_self && result.is_ok() {
-            self.schedule_exit();
+        if is_removal_of(&change, cx.config.member) {
+            cx.lifecycle.on_removed(cx.now);
         }
         Ok(())
     }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::Node;
-use crate::apply::State;
+use super::context::Context;
+use crate::apply::{Reconciliation, State};
 use crate::boundary::{Output, Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
@@ -21,60 +21,188 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The checkpoint schedule and the requests that wait for a checkpoint.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// The applied index of the latest durable checkpoint.
-    pub(super) last: Index,
+    last: Index,
     /// The bytes of entries applied since the latest checkpoint started.
-    pub(super) bytes_since: u64,
+    bytes_since: u64,
     /// The store's size when the latest checkpoint started.
     data_bytes: u64,
     /// The snapshot record of the latest durable checkpoint, or `None` if there is none to send.
-    pub(super) record: Option<SnapshotRecord>,
+    record: Option<SnapshotRecord>,
     /// The time of the oldest change that no finished or running checkpoint includes.
     stale_since: Option<Time>,
     /// The checkpoint that is being written.
-    pub(super) in_flight: Option<SnapshotRecord>,
+    in_flight: Option<SnapshotRecord>,
     /// The index at which the cluster version was lowered. A checkpoint that includes it is
     /// required.
-    pub(super) downgrade_index: Option<Index>,
+    downgrade_index: Option<Index>,
     /// The requests that wait for the next checkpoint.
-    pub(super) waiting: Vec<Ticket>,
+    waiting: Vec<Ticket>,
     /// The requests that wait for a pinned view of the state, for a backup.
-    pub(super) backup_requests: Vec<Ticket>,
+    backup_requests: Vec<Ticket>,
     /// If the last attempt failed: when, and how long to wait before the next one.
     backoff: Option<(Time, Duration)>,
 }
 
 impl Checkpoints {
     /// Creates the schedule for a state that was just loaded from its checkpoint, or is empty.
-    pub(super) fn new(state: &State) -> Self {
-        Self {
-            last: state.index,
-            record: (state.index > Index(0)).then(|| snapshot_record(state)),
-            bytes_since: 0,
-            data_bytes: state.store.size_bytes(),
-            stale_since: None,
-            in_flight: None,
-            downgrade_index: None,
-            waiting: Vec::new(),
-            backup_requests: Vec::new(),
-            backoff: None,
-        }
+    pub(super) fn new(cx: &mut Context, reconciliation: Option<&Reconciliation>) -> Self {
+        // No `.snap` file describes etcd's `db` file, so a follower must get a new checkpoint.
+        let can_send = cx.state.index > Index(0) && reconciliation.is_none();
+        let is_stale = reconciliation.is_some_and(|it| it.is_file_stale);
+        let mut checkpoints = Self::default();
+        checkpoints.adopt(cx, can_send, is_stale);
+        checkpoints
     }
 
-    /// Records that a received snapshot has replaced the checkpoint.
-    pub(super) fn on_installed(&mut self, record: SnapshotRecord, data_bytes: u64) {
+    /// Records that a received snapshot has replaced the checkpoint. It will be on disk before this
+    /// member can become leader and send it.
+    pub(super) fn on_installed(&mut self, cx: &mut Context, is_stale: bool) {
         assert!(
             self.in_flight.is_none(),
             "a snapshot was installed while a checkpoint was being written"
         );
-        self.last = record.index;
-        self.record = Some(record);
-        self.bytes_since = 0;
-        self.stale_since = None;
-        self.data_bytes = data_bytes;
+        self.adopt(cx, true, is_stale);
     }
+
+    /// Restarts the schedule from the file that the current state was loaded from. If that file has
+    /// a stale membership, a checkpoint is due as soon as one more entry is applied.
+    fn adopt(&mut self, cx: &mut Context, can_send: bool, is_stale: bool) {
+        self.last = cx.state.index;
+        self.record = can_send.then(|| snapshot_record(&cx.state));
+        self.bytes_since = if is_stale { u64::MAX } else { 0 };
+        self.stale_since = None;
+        self.data_bytes = cx.state.store.size_bytes();
+        cx.consensus.offer_checkpoint(self.record.as_ref());
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
+    /// Whether the cluster version was lowered after the latest durable checkpoint.
+    pub(super) fn is_behind_downgrade(&self) -> bool {
+        self.downgrade_index.is_some_and(|index| index > self.last)
+    }
+
+    pub(super) fn request_checkpoint(&mut self, ticket: Ticket) {
+        self.waiting.push(ticket);
+    }
+
+    pub(super) fn request_backup(&mut self, ticket: Ticket) {
+        self.backup_requests.push(ticket);
+    }
+
+    pub(super) fn on_entry_applied(&mut self, payload_bytes: usize) {
+        self.bytes_since = self.bytes_since.saturating_add(payload_bytes as u64 + 64);
+    }
+
+    /// Requires a checkpoint that includes `index`, where the cluster version was lowered, so that
+    /// an older binary finds no data from the newer version at the next start.
+    pub(super) fn on_downgrade(&mut self, index: Index) {
+        self.downgrade_index = Some(index);
+    }
+
+    pub(super) fn start_when_due(&mut self, cx: &mut Context) {
+        if self.is_writing() || !is_state_stable(cx) || cx.consensus.is_sending_checkpoint() {
+            return;
+        }
+        if cx.state.index <= self.last {
+            return self.reply_to_waiting(cx, &Ok(Response::Checkpointed(self.last)));
+        }
+        if self.is_due(cx) {
+            self.stale_since = None;
+            self.bytes_since = 0;
+            self.data_bytes = cx.state.store.size_bytes();
+            self.in_flight = Some(snapshot_record(&cx.state));
+            cx.consensus.offer_checkpoint(None);
+            let job = Box::new(cx.state.checkpoint());
+            cx.out.push(Output::Checkpoint(job));
+        }
+    }
+
+    /// Whether to checkpoint the unsaved changes now. Starts their age timer if it is not running.
+    fn is_due(&mut self, cx: &Context) -> bool {
+        let is_requested = !self.waiting.is_empty();
+        if let Some((failed_at, delay)) = self.backoff
+            && cx.now < failed_at.after(delay)
+            && !is_requested
+        {
+            return false;
+        }
+        let stale_since = *self.stale_since.get_or_insert(cx.now);
+        let size_estimate = self.data_bytes.saturating_add(self.bytes_since);
+        let is_old = cx.now >= stale_since.after(age_max(size_estimate));
+        // Compare with the data size at the last checkpoint. In an insert-only workload, the
+        // current size grows as fast as the log, so the threshold would never be reached.
+        let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min);
+        let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade();
+        is_requested || is_old || is_log_long || is_needed
+    }
+
+    /// Replies to backup requests with a pinned view of the state.
+    pub(super) fn serve_backups(&mut self, cx: &mut Context) {
+        if !self.backup_requests.is_empty() && is_state_stable(cx) {
+            let job = SharedJob::new(cx.state.checkpoint());
+            for ticket in std::mem::take(&mut self.backup_requests) {
+                cx.reply(ticket, Ok(Response::Image(job.clone())));
+            }
+        }
+    }
+
+    /// Records a durable checkpoint in the WAL, which may then be purged up to `purge_before`.
+    pub(super) fn on_written(&mut self, cx: &mut Context, index: Index, purge_before: Index) {
+        let record = self.take_in_flight(index);
+        self.backoff = None;
+        self.last = index;
+        self.record = Some(record.clone());
+        cx.consensus
+            .write_snapshot_record(record, purge_before, &mut cx.out);
+        cx.consensus.offer_checkpoint(self.record.as_ref());
+        self.reply_to_waiting(cx, &Ok(Response::Checkpointed(index)));
+    }
+
+    /// Backs off after a failed checkpoint. The previous checkpoint is still intact.
+    pub(super) fn on_failed(&mut self, cx: &mut Context, index: Index) {
+        self.take_in_flight(index);
+        let delay = self.backoff.map_or(RETRY_DELAY_MIN, |(_, delay)| delay * 2);
+        self.backoff = Some((cx.now, delay.min(RETRY_DELAY_MAX)));
+        cx.consensus.offer_checkpoint(self.record.as_ref());
+        let error = RequestError::Other("the checkpoint could not be written".into());
+        self.reply_to_waiting(cx, &Err(error));
+    }
+
+    fn take_in_flight(&mut self, index: Index) -> SnapshotRecord {
+        let record = self.in_flight.take().expect("a checkpoint is in flight");
+        assert_eq!(record.index, index, "another checkpoint is in flight");
+        record
+    }
+
+    fn reply_to_waiting(&mut self, cx: &mut Context, result: &Result<Response, RequestError>) {
+        for ticket in std::mem::take(&mut self.waiting) {
+            cx.reply(ticket, result.clone());
+        }
+    }
+
+    pub(super) fn check(&self, cx: &Context) {
+        let applied = cx.state.index;
+        // A checkpoint ahead of its WAL record puts the state ahead of the commit index for a
+        // while.
+        let known_committed = cx.consensus.committed().max(self.last);
+        assert!(applied <= known_committed, "applied_not_beyond_committed");
+        assert!(self.last <= applied, "checkpoint_not_beyond_applied");
+        if let Some(record) = &self.in_flight {
+            assert!(record.index <= applied, "checkpoint_not_beyond_applied");
+        }
+    }
+}
+
+/// Whether the state can be captured: no compaction is half done and no snapshot is being
+/// installed.
+fn is_state_stable(cx: &Context) -> bool {
+    !cx.state.store.is_compacting() && !cx.consensus.is_restoring()
 }
 
 /// Builds the WAL snapshot record for a checkpoint of `state`.
@@ -89,111 +217,4 @@ pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
 /// How long a store of this size may have changes that are not in its checkpoint.
 fn age_max(data_bytes: u64) -> Duration {
     Duration::from_secs(data_bytes / AGE_BYTES_PER_SECOND).max(AGE_MIN)
-}
-
-impl Node {
-    pub(super) fn checkpoint_when_due(&mut self) {
-        if self.checkpoints.in_flight.is_some()
-            || self.state.store.is_compacting()
-            || self.consensus.is_restoring()
-            || self.consensus.is_sending_checkpoint()
-        {
-            return;
-        }
-        let is_new = self.state.index > self.checkpoints.last;
-        if !is_new {
-            for ticket in std::mem::take(&mut self.checkpoints.waiting) {
-                self.reply(ticket, Ok(Response::Checkpointed(self.checkpoints.last)));
-            }
-            return;
-        }
-        if let Some((failed, delay)) = self.checkpoints.backoff
-            && self.now < failed.after(delay)
-            && self.checkpoints.waiting.is_empty()
-        {
-            return;
-        }
-        // Compare with the data size at the last checkpoint. In an insert-only workload, the
-        // current size grows as fast as the log, so the threshold would never be reached.
-        let bytes_due = self
-            .checkpoints
-            .data_bytes
-            .max(self.config.checkpoint_bytes_min);
-        let is_downgraded = self
-            .checkpoints
-            .downgrade_index
-            .is_some_and(|index| index > self.checkpoints.last);
-        let is_wanted = !self.checkpoints.waiting.is_empty()
-            || self.consensus.wants_checkpoint()
-            || is_downgraded;
-        let stale_since = *self.checkpoints.stale_since.get_or_insert(self.now);
-        let size_estimate = self
-            .checkpoints
-            .data_bytes
-            .saturating_add(self.checkpoints.bytes_since);
-        let is_old = self.now >= stale_since.after(age_max(size_estimate));
-        if self.checkpoints.bytes_since < bytes_due && !is_wanted && !is_old {
-            return;
-        }
-        self.checkpoints.stale_since = None;
-        self.checkpoints.bytes_since = 0;
-        self.checkpoints.data_bytes = self.state.store.size_bytes();
-        self.checkpoints.in_flight = Some(snapshot_record(&self.state));
-        self.consensus.offer_checkpoint(None);
-        self.out
-            .push(Output::Checkpoint(Box::new(self.state.checkpoint())));
-    }
-
-    /// Replies to backup requests with a pinned view of the state. Waits for a running compaction,
-    /// because a backup must not contain a partial one.
-    pub(super) fn serve_backup_requests(&mut self) {
-        if self.checkpoints.backup_requests.is_empty()
-            || self.state.store.is_compacting()
-            || self.consensus.is_restoring()
-        {
-            return;
-        }
-        let job = SharedJob::new(self.state.checkpoint());
-        for ticket in std::mem::take(&mut self.checkpoints.backup_requests) {
-            self.reply(ticket, Ok(Response::Image(job.clone())));
-        }
-    }
-
-    /// Handles a finished checkpoint: records it in the WAL or backs off after a failure, then
-    /// replies to the waiting requests.
-    pub(super) fn on_checkpointed(&mut self, index: Index, done: bool) {
-        let record = self
-            .checkpoints
-            .in_flight
-            .take()
-            .expect("a checkpoint is in flight");
-        assert_eq!(
-            record.index, index,
-            "the finished checkpoint is the one in flight"
-        );
-        let delay = self
-            .checkpoints
-            .backoff
-            .map_or(RETRY_DELAY_MIN, |(_, delay)| delay * 2);
-        self.checkpoints.backoff = (!done).then_some((self.now, delay.min(RETRY_DELAY_MAX)));
-        if done {
-            self.checkpoints.last = index;
-            self.checkpoints.record = Some(record.clone());
-            let purge_before = self.purge_before(index);
-            self.consensus
-                .write_snapshot_record(record, purge_before, &mut self.out);
-        }
-        self.consensus
-            .offer_checkpoint(self.checkpoints.record.as_ref());
-        let result = if done {
-            Ok(Response::Checkpointed(index))
-        } else {
-            Err(RequestError::Other(
-                "the checkpoint could not be written".into(),
-            ))
-        };
-        for ticket in std::mem::take(&mut self.checkpoints.waiting) {
-            self.reply(ticket, result.clone());
-        }
-    }
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::Node;
-use super::waiting::ReadPurpose;
+use super::context::Context;
+use super::reads::ReadPurpose;
 use crate::boundary::{GatheredHashes, Output};
 use crate::corruption::{
     CompactionAgreement, Finding, InitialHash, PeerHash, compare_compaction, compare_with_leader,
@@ -51,82 +51,71 @@ enum Stage {
 }
 
 impl CorruptionChecks {
-    pub(super) fn new(
-        now: Time,
-        full_interval: Duration,
-        compaction_interval: Option<Duration>,
-    ) -> Self {
+    pub(super) fn new(cx: &Context) -> Self {
+        let after =
+            |interval: Option<Duration>| interval.map_or(Time::NEVER, |it| cx.now.after(it));
+        let full_interval = Some(cx.config.corrupt_check_interval).filter(|it| !it.is_zero());
         Self {
-            full_check_due: match full_interval {
-                Duration::ZERO => Time::NEVER,
-                interval => now.after(interval),
-            },
-            compaction_check_due: compaction_interval
-                .map_or(Time::NEVER, |interval| now.after(interval)),
+            full_check_due: after(full_interval),
+            compaction_check_due: after(cx.config.compact_hash_check_interval),
             request_number: 0,
             stage: Stage::Idle,
             verified_revision: Revision(0),
         }
     }
-}
 
-impl Node {
     /// Starts a corruption check if one is due and this member is the leader.
-    pub(super) fn check_corruption_when_due(&mut self) {
-        let checks = &mut self.corruption_checks;
-        let is_idle = matches!(checks.stage, Stage::Idle);
-        if checks.full_check_due <= self.now && is_idle {
-            checks.full_check_due = self.now.after(self.config.corrupt_check_interval);
-            if self.consensus.is_leader() {
-                self.corruption_checks.stage = Stage::FirstHash;
-                self.request_hashes(None, self.others());
-            }
+    pub(super) fn start_when_due(&mut self, cx: &mut Context) {
+        if !matches!(self.stage, Stage::Idle) {
             return;
         }
-        if checks.compaction_check_due <= self.now && is_idle {
-            let interval = self.config.compact_hash_check_interval;
-            checks.compaction_check_due = self
-                .now
-                .after(interval.expect("a check is only due if it has an interval"));
-            if self.consensus.is_leader() {
-                let verified_revision = checks.verified_revision;
-                let mut hashes = self.state.store.view().compaction_hashes();
-                hashes.retain(|hash| hash.hash_revision > verified_revision);
+        if self.full_check_due <= cx.now {
+            self.full_check_due = cx.now.after(cx.config.corrupt_check_interval);
+            if cx.consensus.is_leader() {
+                self.stage = Stage::FirstHash;
+                self.request_hashes(cx, None, other_members(cx));
+            }
+        } else if self.compaction_check_due <= cx.now {
+            let interval = cx.config.compact_hash_check_interval;
+            self.compaction_check_due = cx.now.after(interval.expect("the check is enabled"));
+            if cx.consensus.is_leader() {
+                let mut hashes = cx.state.store.view().compaction_hashes();
+                hashes.retain(|hash| hash.hash_revision > self.verified_revision);
                 hashes.sort_unstable_by_key(|hash| hash.hash_revision);
-                self.request_compaction_hashes(hashes);
+                self.request_compaction_hashes(cx, hashes);
             }
         }
     }
 
     /// Advances the running corruption check with the hashes that the driver collected.
-    pub(super) fn on_hashes_gathered(&mut self, gathered: GatheredHashes) {
-        if gathered.number != self.corruption_checks.request_number {
+    pub(super) fn on_hashes(&mut self, cx: &mut Context, gathered: GatheredHashes) {
+        if gathered.number != self.request_number {
             return;
         }
-        let stage = std::mem::replace(&mut self.corruption_checks.stage, Stage::Idle);
+        let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         match (stage, gathered.own) {
             (Stage::FirstHash, Some(Ok(own))) => {
-                let ticket = Ticket(self.ids.take());
-                self.reads
-                    .enqueue(self.now, ticket, ReadPurpose::CorruptionCheck);
+                let ticket = Ticket(cx.ids.take());
+                cx.reads
+                    .enqueue(cx.now, ticket, ReadPurpose::CorruptionCheck);
+                let view = cx.state.store.view();
                 let first = InitialHash {
                     hash: own.hash,
                     // At a revision without live keys, the hashes of healthy members may differ.
-                    is_telling: self.view().is_hash_comparable_at(own.hash.hash_revision),
+                    is_telling: view.is_hash_comparable_at(own.hash.hash_revision),
                 };
-                self.corruption_checks.stage = Stage::ReadIndex(first, gathered.peers);
+                self.stage = Stage::ReadIndex(first, gathered.peers);
             }
             (Stage::SecondHash(first, peers), Some(Ok(second))) => {
-                let leader = self.config.member;
+                let leader = cx.config.member;
                 let findings = compare_with_leader(leader, first, second, &peers);
-                let corruption = findings.iter().find(|finding| finding.kind.is_corruption());
-                if let Some(member) = corruption.map(|finding| finding.member) {
-                    self.raise_corrupt(member);
+                if let Some(finding) = findings.iter().find(|it| it.kind.is_corruption()) {
+                    cx.raise_alarm(finding.member, pb::AlarmType::Corrupt);
                 }
-                self.report(findings);
+                report(cx, findings);
             }
             (Stage::Compactions(hashes), _) => {
-                self.check_compaction_hashes(hashes, &gathered.peers)
+                self.compare_compactions(cx, hashes, &gathered.peers)
             }
             // Hashing the local store failed. The next scheduled check retries.
             _ => {}
@@ -134,82 +123,78 @@ impl Node {
     }
 
     /// Requests the second local hash once the full check's linearizable read has completed.
-    pub(super) fn on_corruption_read_confirmed(&mut self) {
-        let stage = std::mem::replace(&mut self.corruption_checks.stage, Stage::Idle);
+    pub(super) fn on_read_confirmed(&mut self, cx: &mut Context) {
+        let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         if let Stage::ReadIndex(first, peers) = stage {
-            self.corruption_checks.stage = Stage::SecondHash(first, peers);
-            self.request_hashes(None, Vec::new());
+            self.stage = Stage::SecondHash(first, peers);
+            self.request_hashes(cx, None, Vec::new());
         }
     }
 
     /// Abandons the full check after its linearizable read timed out.
-    pub(super) fn abort_corruption_check(&mut self) {
-        self.corruption_checks.stage = Stage::Idle;
+    pub(super) fn on_read_timeout(&mut self) {
+        self.stage = Stage::Idle;
     }
 
-    fn check_compaction_hashes(&mut self, mut hashes: Vec<HashKv>, peers: &[PeerHash]) {
+    fn compare_compactions(
+        &mut self,
+        cx: &mut Context,
+        mut hashes: Vec<HashKv>,
+        peers: &[PeerHash],
+    ) {
         let own = hashes.pop().expect("a compaction hash was requested");
-        match compare_compaction(self.config.member, own, peers) {
+        match compare_compaction(cx.config.member, own, peers) {
             CompactionAgreement::All if !peers.is_empty() => {
-                let verified_revision = &mut self.corruption_checks.verified_revision;
-                *verified_revision = own.hash_revision.max(*verified_revision);
+                self.verified_revision = self.verified_revision.max(own.hash_revision);
             }
             CompactionAgreement::All | CompactionAgreement::Incomplete => {
-                self.request_compaction_hashes(hashes)
+                self.request_compaction_hashes(cx, hashes)
             }
             CompactionAgreement::Broken(findings) => {
                 for finding in &findings {
-                    self.raise_corrupt(finding.member);
+                    cx.raise_alarm(finding.member, pb::AlarmType::Corrupt);
                 }
-                self.report(findings);
+                report(cx, findings);
             }
         }
     }
 
     /// Queries the peers for the newest compaction in `hashes`, or ends the check if none is left.
-    fn request_compaction_hashes(&mut self, hashes: Vec<HashKv>) {
-        let others = self.others();
+    fn request_compaction_hashes(&mut self, cx: &mut Context, hashes: Vec<HashKv>) {
+        let others = other_members(cx);
         match hashes.last() {
             Some(newest) if !others.is_empty() => {
                 let revision = newest.hash_revision;
-                self.corruption_checks.stage = Stage::Compactions(hashes);
-                self.request_hashes(Some(revision), others);
+                self.stage = Stage::Compactions(hashes);
+                self.request_hashes(cx, Some(revision), others);
             }
-            _ => self.corruption_checks.stage = Stage::Idle,
+            _ => self.stage = Stage::Idle,
         }
     }
 
-    fn request_hashes(&mut self, revision: Option<Revision>, peers: Vec<MemberId>) {
-        self.corruption_checks.request_number += 1;
-        self.out.push(Output::GatherHashes {
-            number: self.corruption_checks.request_number,
+    fn request_hashes(
+        &mut self,
+        cx: &mut Context,
+        revision: Option<Revision>,
+        peers: Vec<MemberId>,
+    ) {
+        self.request_number += 1;
+        cx.out.push(Output::GatherHashes {
+            number: self.request_number,
             revision,
             peers,
         });
     }
+}
 
-    fn report(&mut self, findings: Vec<Finding>) {
-        if !findings.is_empty() {
-            self.out.push(Output::Compared(findings));
-        }
+fn report(cx: &mut Context, findings: Vec<Finding>) {
+    if !findings.is_empty() {
+        cx.out.push(Output::Compared(findings));
     }
+}
 
-    /// Returns the IDs of all other members, including learners, ascending.
-    fn others(&self) -> Vec<MemberId> {
-        let members = self.state.membership.members().map(|member| member.id);
-        members.filter(|id| *id != self.config.member).collect()
-    }
-
-    /// Proposes a CORRUPT alarm for `member`. ID zero means the whole cluster.
-    fn raise_corrupt(&mut self, member: MemberId) {
-        let alarm = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Activate as i32,
-            member_id: member.0,
-            alarm: pb::AlarmType::Corrupt as i32,
-        };
-        self.propose_internal(pb::InternalRaftRequest {
-            alarm: Some(alarm),
-            ..Default::default()
-        });
-    }
+/// Returns the IDs of all other members, including learners, ascending.
+fn other_members(cx: &Context) -> Vec<MemberId> {
+    let members = cx.state.membership.members().map(|member| member.id);
+    members.filter(|id| *id != cx.config.member).collect()
 }

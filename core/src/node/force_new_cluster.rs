@@ -15,13 +15,13 @@
 //!   checkpoint ahead of log:  log ... | checkpoint | promote? remove remove
 //! ```
 
-use quorate_proto::raftpb::{ConfChangeType, Entry, HardState};
+use quorate_proto::raftpb::{Entry, HardState};
 
 use super::{RecoverError, Recovered};
 use crate::apply::reconcile::conf_change as change_in;
 use crate::boundary::{MembersChange, SnapshotRecord, Write};
-use crate::member::{Membership, conf_change};
-use crate::types::{Index, MemberId, Term};
+use crate::member::{Membership, conf_change, is_removal_of};
+use crate::types::{MemberId, Term};
 
 /// The result of forcing a member into a single-member cluster.
 #[derive(Debug, Default)]
@@ -50,8 +50,8 @@ impl Recovered {
         let Some(record) = members.member(own) else {
             return Err(RecoverError::NotAMember(own));
         };
-        let others: Vec<_> = members.members().map(|member| member.id).collect();
-        let removed: Vec<_> = others.into_iter().filter(|id| *id != own).collect();
+        let ids = members.members().map(|member| member.id);
+        let removed: Vec<_> = ids.filter(|id| *id != own).collect();
         let mut changes = Vec::new();
         if record.is_learner {
             changes.push(MembersChange::Promote(own));
@@ -60,8 +60,8 @@ impl Recovered {
         if changes.is_empty() {
             return Ok(ForcedNewCluster::default());
         }
-        let dropped = self.entries.len() - kept;
-        self.entries.truncate(kept);
+        let dropped = self.log.entries.len() - kept;
+        self.log.entries.truncate(kept);
         Ok(ForcedNewCluster {
             writes: self.append_committed(members, &changes),
             removed,
@@ -75,8 +75,7 @@ impl Recovered {
     ///
     /// Returns what to append and sync before the member starts; usually nothing.
     pub fn close_log_gap(&mut self, own: MemberId, learners_max: usize) -> Vec<Write> {
-        let last = self.entries.last();
-        if last.map_or(self.snapshot_index.0, |entry| entry.index) >= self.state.index.0 {
+        if self.log.last_index() >= self.state.index {
             return Vec::new();
         }
         let (members, _) = self.membership_at_log_end(own, learners_max);
@@ -90,29 +89,30 @@ impl Recovered {
     /// Stops at an uncommitted removal of `own`.
     fn membership_at_log_end(&self, own: MemberId, learners_max: usize) -> (Membership, usize) {
         let mut members = self.state.membership.clone();
-        for (at, entry) in self.entries.iter().enumerate() {
+        for (at, entry) in self.log.entries.iter().enumerate() {
             let is_new = entry.index > self.state.membership_index().0;
             let Some(change) = change_in(entry).filter(|_| is_new) else {
                 continue;
             };
-            let removes_self = change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode)
-                && change.node_id == own.0;
-            if removes_self && entry.index > self.hard_state.commit {
+            if is_removal_of(&change, own) && entry.index > self.log.hard_state.commit {
                 return (members, at);
             }
             // An invalid conf change is a no-op, as it is in a running node.
             let _ = members.apply(&change, learners_max);
         }
-        (members, self.entries.len())
+        (members, self.log.entries.len())
     }
 
     /// Appends `changes` in a new term and marks them as committed. `members` is the membership at
     /// the end of the log.
     fn append_committed(&mut self, members: Membership, changes: &[MembersChange]) -> Vec<Write> {
-        let last = self.entries.last();
-        let last_index = last.map_or(self.snapshot_index, |entry| Index(entry.index));
-        let last_term = last.map_or(self.snapshot_term.0, |entry| entry.term);
-        let term = self.hard_state.term.max(self.state.term.0).max(last_term) + 1;
+        let last = self.log.entries.last();
+        let last_index = self.log.last_index();
+        let last_term = last.map_or(self.log.snapshot_term.0, |entry| entry.term);
+        let term = last_term
+            .max(self.log.hard_state.term)
+            .max(self.state.term.0)
+            + 1;
         let mut begin = Write {
             must_sync: true,
             ..Write::default()
@@ -124,8 +124,8 @@ impl Recovered {
             self.state.term = self.state.term.max(Term(last_term));
             self.restart_log_at_checkpoint();
             begin.snapshot = Some(SnapshotRecord {
-                index: self.snapshot_index,
-                term: self.snapshot_term,
+                index: self.log.snapshot_index,
+                term: self.log.snapshot_term,
                 conf_state: self.state.membership.conf_state(),
             });
         }
@@ -140,11 +140,11 @@ impl Recovered {
             .zip(changes)
             .map(|(index, change)| Entry::conf_change(term, index, &conf_change(0, change)))
             .collect();
-        self.hard_state = hard_state(base + changes.len() as u64);
-        self.entries.extend(entries.iter().cloned());
+        self.log.hard_state = hard_state(base + changes.len() as u64);
+        self.log.entries.extend(entries.iter().cloned());
         let end = Write {
             entries,
-            hard_state: Some(self.hard_state),
+            hard_state: Some(self.log.hard_state),
             must_sync: true,
             ..Write::default()
         };
@@ -154,9 +154,9 @@ impl Recovered {
     /// Discards a log that ends before the checkpoint. etcd can leave this state, because it
     /// applies committed entries before they are in its own WAL.
     fn restart_log_at_checkpoint(&mut self) {
-        self.entries.clear();
-        self.older.clear();
-        self.snapshot_index = self.state.index;
-        self.snapshot_term = self.state.term;
+        self.log.entries.clear();
+        self.log.older.clear();
+        self.log.snapshot_index = self.state.index;
+        self.log.snapshot_term = self.state.term;
     }
 }

@@ -1,29 +1,32 @@
 //! Tracks leader changes, and handles leadership transfers and the campaign on restart.
 
-use super::Node;
+use super::context::Context;
+use super::nanos;
 use crate::boundary::Response;
 use crate::error::RequestError;
-use crate::museum::{self, Bug};
-use crate::types::{MemberId, Term, Ticket, Time};
+use crate::types::{MemberId, Ticket, Time};
+
+/// A sole voter delays its campaign while more entries than this are unapplied, because raft-rs
+/// copies all of them when it campaigns.
+const CAMPAIGN_UNAPPLIED_MAX: u64 = 10_000;
 
 /// This member's view of the cluster's leadership.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Leadership {
-    pub(super) leader: Option<MemberId>,
+    leader: Option<MemberId>,
     /// When this member first saw the current leader.
-    pub(super) elected_at: Time,
-    pub(super) changes: u64,
-    /// The term in which this member, as leader, started expiring leases.
-    pub(super) lessor_promoted_term: Option<Term>,
-    pub(super) restart_campaign: RestartCampaign,
+    elected_at: Time,
+    changes: u64,
+    restart_campaign: RestartCampaign,
     /// The pending leadership transfers, as (ticket, transferee, deadline).
-    pub(super) transfers: Vec<(Ticket, MemberId, Time)>,
+    transfers: Vec<(Ticket, MemberId, Time)>,
 }
 
 /// The state of the early campaign, in which a restarted member skips its first election timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RestartCampaign {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum RestartCampaign {
     /// The early campaign is disabled or finished.
+    #[default]
     None,
     Due,
     /// Pre-votes were requested, and will be requested again when a peer connects.
@@ -33,105 +36,113 @@ pub(super) enum RestartCampaign {
 impl Leadership {
     pub(super) fn new(now: Time) -> Self {
         Self {
-            leader: None,
             elected_at: now,
-            changes: 0,
-            lessor_promoted_term: None,
-            restart_campaign: RestartCampaign::None,
-            transfers: Vec::new(),
-        }
-    }
-}
-
-impl Node {
-    /// Makes a restarted member campaign as soon as it reaches its peers, if its last vote was for
-    /// itself. Such a member was probably the leader, so a fully restarted cluster need not wait
-    /// for an election timeout. Has no effect without pre-vote, which protects an existing leader
-    /// from disruption.
-    pub fn campaign_on_restart(&mut self) {
-        if self.config.pre_vote {
-            self.leadership.restart_campaign = RestartCampaign::Due;
+            ..Self::default()
         }
     }
 
-    fn campaign_when_due(&mut self) {
-        let restart_campaign = &mut self.leadership.restart_campaign;
-        if *restart_campaign == RestartCampaign::None {
+    /// Whether a leader was known at the last [`Self::update`].
+    pub(super) fn has_leader(&self) -> bool {
+        self.leader.is_some()
+    }
+
+    pub(super) fn elected_at(&self) -> Time {
+        self.elected_at
+    }
+
+    /// The number of leader changes observed, counting the first leader.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    pub(super) fn campaign_on_restart(&mut self) {
+        self.restart_campaign = RestartCampaign::Due;
+    }
+
+    pub(super) fn on_peer_connected(&mut self) {
+        if self.restart_campaign == RestartCampaign::Started {
+            self.restart_campaign = RestartCampaign::Due;
+        }
+    }
+
+    /// Records the current leader and replies to finished or expired transfers. Returns whether
+    /// there is a new leader.
+    pub(super) fn update(&mut self, cx: &mut Context) -> bool {
+        self.campaign_when_due(cx);
+        let leader = cx.consensus.leader();
+        let is_new = leader.is_some() && leader != self.leader;
+        self.leader = leader;
+        if is_new {
+            self.changes += 1;
+            self.elected_at = cx.now;
+        }
+        for (ticket, target, deadline) in std::mem::take(&mut self.transfers) {
+            if leader == Some(target) {
+                cx.reply(ticket, Ok(Response::LeaderTransferred(target)));
+            } else if deadline <= cx.now {
+                let text = "etcdserver: request timed out, leader transfer took too long";
+                cx.reply(ticket, Err(RequestError::Other(text.into())));
+            } else {
+                self.transfers.push((ticket, target, deadline));
+            }
+        }
+        is_new
+    }
+
+    fn campaign_when_due(&mut self, cx: &mut Context) {
+        if self.restart_campaign == RestartCampaign::None {
             return;
         }
-        if self.consensus.leader().is_some() || !self.consensus.has_voted_for_itself() {
-            *restart_campaign = RestartCampaign::None;
-        } else if *restart_campaign == RestartCampaign::Due
-            && self.state.index >= self.consensus.committed()
-        {
-            // The WAL has been replayed, so the set of voters is current.
-            *restart_campaign = RestartCampaign::Started;
-            self.consensus.start_pre_vote();
+        // The set of voters is current only once the WAL has been replayed.
+        let is_replayed = cx.state.index >= cx.consensus.committed();
+        if cx.consensus.leader().is_some() || !cx.consensus.has_voted_for_itself() {
+            self.restart_campaign = RestartCampaign::None;
+        } else if self.restart_campaign == RestartCampaign::Due && is_replayed {
+            self.restart_campaign = RestartCampaign::Started;
+            cx.consensus.start_pre_vote();
         }
     }
 
-    /// Records a leader change, demotes the lessor after a step-down, and replies to finished or
-    /// expired transfers.
-    pub(super) fn update_leadership(&mut self) {
-        self.campaign_when_due();
-        let leader = self.consensus.leader();
-        if leader != self.leadership.leader {
-            self.leadership.leader = leader;
-            if leader.is_some() {
-                self.leadership.changes += 1;
-                self.leadership.elected_at = self.now;
-                self.upkeep.version_due = self.now;
-            }
-        }
-        if !self.consensus.is_leader() && self.state.lessor.is_leader() {
-            self.proposals.drop_internal();
-            if museum::strikes(Bug::RevocationPassedOn) {
-                self.expire_leases();
-            }
-            self.state.lessor.demote();
-            self.leadership.lessor_promoted_term = None;
-        }
-        let transfers = std::mem::take(&mut self.leadership.transfers);
-        for (ticket, target, deadline) in transfers {
-            if leader == Some(target) {
-                self.reply(ticket, Ok(Response::LeaderTransferred(target)));
-            } else if deadline <= self.now {
-                let text = "etcdserver: request timed out, leader transfer took too long";
-                self.reply(ticket, Err(RequestError::Other(text.into())));
-            } else {
-                self.leadership.transfers.push((ticket, target, deadline));
-            }
+    /// Makes a sole voter elect itself without waiting for an election timeout.
+    pub(super) fn campaign_if_sole_voter(cx: &mut Context) {
+        let has_backlog = cx.consensus.committed().0 > cx.state.index.0 + CAMPAIGN_UNAPPLIED_MAX;
+        if !cx.consensus.is_leader() && cx.consensus.is_single_voter() && !has_backlog {
+            cx.consensus.campaign();
         }
     }
 
-    pub(super) fn on_transfer(&mut self, ticket: Ticket, target: Option<MemberId>) {
-        let me = self.config.member;
-        if !self.consensus.is_leader() {
-            // Without a target, the caller only wants this member not to lead, which is already
-            // true.
-            let already_follower = Ok(Response::LeaderTransferred(
-                self.consensus.leader().unwrap_or(me),
-            ));
-            let result = if target.is_none() {
-                already_follower
-            } else {
-                Err(RequestError::NotLeader)
+    /// Starts a leadership transfer, or replies at once if none is needed or possible.
+    pub(super) fn transfer(&mut self, cx: &mut Context, ticket: Ticket, target: Option<MemberId>) {
+        let me = cx.config.member;
+        if !cx.consensus.is_leader() {
+            let result = match target {
+                // The caller only wants this member not to lead, which is already true.
+                None => Ok(cx.consensus.leader().unwrap_or(me)),
+                Some(_) => Err(RequestError::NotLeader),
             };
-            return self.reply(ticket, result);
+            return cx.reply(ticket, result.map(Response::LeaderTransferred));
         }
-        let Some(target) = target.or_else(|| self.consensus.best_successor()) else {
-            return self.reply(ticket, Ok(Response::LeaderTransferred(me)));
+        let target = target.or_else(|| cx.consensus.best_successor());
+        let Some(target) = target.filter(|target| *target != me) else {
+            return cx.reply(ticket, Ok(Response::LeaderTransferred(me)));
         };
-        if target == me {
-            return self.reply(ticket, Ok(Response::LeaderTransferred(me)));
+        if !cx.consensus.is_voter(target) {
+            return cx.reply(ticket, Err(RequestError::BadLeaderTransferee));
         }
-        if !self.consensus.is_voter(target) {
-            return self.reply(ticket, Err(RequestError::BadLeaderTransferee));
+        cx.consensus.transfer_leader(target);
+        let deadline = cx.now.after(cx.config.election_timeout() * 3 / 2);
+        self.transfers.push((ticket, target, deadline));
+    }
+
+    /// Chooses a proposal's timeout error as etcd does: one that started shortly before the last
+    /// election is blamed on the leader failure.
+    pub(super) fn timeout_error(&self, cx: &Context, started: Time) -> RequestError {
+        let window = 2 * nanos(cx.config.election_timeout());
+        let lost_at = Time(self.elected_at.0.saturating_sub(window));
+        if lost_at < started && started < self.elected_at {
+            RequestError::TimeoutDueToLeaderFail
+        } else {
+            RequestError::Timeout
         }
-        self.consensus.transfer_leader(target);
-        let deadline = self
-            .now
-            .after(self.config.tick * self.config.election_ticks * 3 / 2);
-        self.leadership.transfers.push((ticket, target, deadline));
     }
 }

@@ -1,13 +1,12 @@
 //! Counters and apply latencies for metrics. The node's behavior never depends on them.
 //!
 //! The core has no clock, so latencies are measured only if the driver supplies one with
-//! [`Node::set_stopwatch`].
+//! [`Node::set_stopwatch`](super::Node::set_stopwatch).
 
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::Node;
 use crate::apply;
 use crate::boundary::Response;
 use crate::mvcc;
@@ -66,6 +65,14 @@ pub(super) struct NodeMetrics {
 }
 
 impl NodeMetrics {
+    pub(super) fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
+        self.stopwatch = Some(stopwatch);
+    }
+
+    pub(super) fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {
+        self.applied.drain(..)
+    }
+
     /// Starts a batch of entries. Replayed batches are not timed, because the previous process
     /// already measured them.
     pub(super) fn begin_batch(&mut self, is_timed: bool) {
@@ -116,92 +123,44 @@ impl NodeMetrics {
     }
 }
 
-impl Node {
-    /// Sets a monotonic clock for measuring apply latency. The driver must then drain the samples
-    /// with [`Self::take_applied`] after each flush.
-    pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
-        self.metrics.stopwatch = Some(stopwatch);
-    }
-
-    /// Returns the node's counters.
-    pub fn counts(&self) -> Counts {
-        Counts {
-            store: self.state.store.counts(),
-            is_compacting: self.state.store.is_compacting(),
-            ..self.metrics.counts
-        }
-    }
-
-    /// Drains the latency samples of the requests applied since the last call.
-    pub fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {
-        self.metrics.applied.drain(..)
-    }
-}
-
 /// Returns a request's operation name in etcd's metrics, or `unknown` for a kind that etcd never
 /// applies.
 pub(super) fn operation(request: &pb::InternalRaftRequest) -> &'static str {
-    // Fast path: nearly all requests are puts or transactions, and the other fields are spread over
-    // many cache lines.
-    match (&request.put, &request.txn) {
-        (Some(_), _) => return "Put",
-        (_, Some(_)) => return "Txn",
-        _ => {}
+    macro_rules! first_set {
+        ($($field:ident => $name:literal,)*) => {
+            $(if request.$field.is_some() { $name } else)* { "unknown" }
+        };
     }
-    let kinds = [
-        (request.delete_range.is_some(), "DeleteRange"),
-        (request.lease_grant.is_some(), "LeaseGrant"),
-        (request.lease_revoke.is_some(), "LeaseRevoke"),
-        (request.lease_checkpoint.is_some(), "LeaseCheckpoint"),
-        (request.compaction.is_some(), "Compaction"),
-        (request.range.is_some(), "Range"),
-        (request.alarm.is_some(), "Alarm"),
-        (request.cluster_version_set.is_some(), "ClusterVersionSet"),
-        (
-            request.cluster_member_attr_set.is_some(),
-            "ClusterMemberAttrSet",
-        ),
-        (request.downgrade_info_set.is_some(), "DowngradeInfoSet"),
-        (
-            request.downgrade_version_test.is_some(),
-            "DowngradeVersionTest",
-        ),
-    ];
-    let known = kinds.iter().find(|(is_set, _)| *is_set);
-    known.map_or_else(|| auth_operation(request), |(_, name)| name)
-}
-
-fn auth_operation(request: &pb::InternalRaftRequest) -> &'static str {
-    let kinds = [
-        (request.authenticate.is_some(), "Authenticate"),
-        (request.auth_enable.is_some(), "AuthEnable"),
-        (request.auth_disable.is_some(), "AuthDisable"),
-        (request.auth_user_add.is_some(), "AuthUserAdd"),
-        (request.auth_user_delete.is_some(), "AuthUserDelete"),
-        (
-            request.auth_user_change_password.is_some(),
-            "AuthUserChangePassword",
-        ),
-        (request.auth_user_grant_role.is_some(), "AuthUserGrantRole"),
-        (request.auth_user_get.is_some(), "AuthUserGet"),
-        (
-            request.auth_user_revoke_role.is_some(),
-            "AuthUserRevokeRole",
-        ),
-        (request.auth_role_add.is_some(), "AuthRoleAdd"),
-        (
-            request.auth_role_grant_permission.is_some(),
-            "AuthRoleGrantPermission",
-        ),
-        (request.auth_role_get.is_some(), "AuthRoleGet"),
-        (
-            request.auth_role_revoke_permission.is_some(),
-            "AuthRoleRevokePermission",
-        ),
-        (request.auth_role_delete.is_some(), "AuthRoleDelete"),
-        (request.auth_user_list.is_some(), "AuthUserList"),
-        (request.auth_role_list.is_some(), "AuthRoleList"),
-    ];
-    let known = kinds.iter().find(|(is_set, _)| *is_set);
-    known.map_or("unknown", |(_, name)| name)
+    // Puts and transactions come first, because nearly all requests are one of them.
+    first_set! {
+        put => "Put",
+        txn => "Txn",
+        delete_range => "DeleteRange",
+        lease_grant => "LeaseGrant",
+        lease_revoke => "LeaseRevoke",
+        lease_checkpoint => "LeaseCheckpoint",
+        compaction => "Compaction",
+        range => "Range",
+        alarm => "Alarm",
+        cluster_version_set => "ClusterVersionSet",
+        cluster_member_attr_set => "ClusterMemberAttrSet",
+        downgrade_info_set => "DowngradeInfoSet",
+        downgrade_version_test => "DowngradeVersionTest",
+        authenticate => "Authenticate",
+        auth_enable => "AuthEnable",
+        auth_disable => "AuthDisable",
+        auth_user_add => "AuthUserAdd",
+        auth_user_delete => "AuthUserDelete",
+        auth_user_change_password => "AuthUserChangePassword",
+        auth_user_grant_role => "AuthUserGrantRole",
+        auth_user_get => "AuthUserGet",
+        auth_user_revoke_role => "AuthUserRevokeRole",
+        auth_role_add => "AuthRoleAdd",
+        auth_role_grant_permission => "AuthRoleGrantPermission",
+        auth_role_get => "AuthRoleGet",
+        auth_role_revoke_permission => "AuthRoleRevokePermission",
+        auth_role_delete => "AuthRoleDelete",
+        auth_user_list => "AuthUserList",
+        auth_role_list => "AuthRoleList",
+    }
 }

@@ -11,170 +11,91 @@
 //!                                 └─ log changes ───────► Write ... Written ─► held messages
 //! ```
 //!
+//! The node mostly routes. Each of its fields is a component that keeps its own state private, and
+//! whose methods receive the shared `Context`. Three files implement `Node` beyond this one:
+//! `applying.rs` routes committed entries, and `status.rs` and `check.rs` only read.
+//!
 //! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
 //! node catches up on at most one election timeout of ticks.
 
+mod announcer;
 mod applying;
 mod check;
 mod checkpoints;
+mod context;
 mod corruption;
 mod force_new_cluster;
 mod leadership;
+mod leases;
+mod lifecycle;
 mod measure;
 mod membership;
 mod policies;
+mod proposals;
 mod queries;
+pub(crate) mod reads;
 mod recover;
-mod renewals;
 mod snapshots;
-mod timeouts;
+mod status;
 mod upkeep;
 mod versions;
-mod waiting;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use prost::Message as _;
-use quorate_proto::etcdserverpb as pb;
-
 pub use quorate_proto::ETCD_VERSION;
+use quorate_proto::raftpb;
 
 pub use force_new_cluster::ForcedNewCluster;
+pub use lifecycle::REMOVED;
 pub use measure::{Applied, Counts, LEASE_TTL_BOUNDS};
-pub use membership::REMOVED;
-pub use recover::{LogContents, Recovered};
+pub use recover::Recovered;
+pub use status::Status;
 
 use crate::apply::State;
 pub use crate::apply::{ReceivedSnapshot, RecoverError};
-use crate::auth::{self, AuthView};
-use crate::boundary::{Config, Input, MembersChange, Output, Request, RequestIds, Response};
-use crate::checkpoint::Downgrade;
+use crate::auth;
+use crate::boundary::{Config, Input, MembersChange, Output, Request, Response};
 pub use crate::compat::node::*;
-use crate::consensus::{self, Consensus, Proposal};
+pub use crate::consensus::LogContents;
+use crate::consensus::Proposal;
 use crate::error::RequestError;
-use crate::member::version::{MajorMinor, major_minor};
-use crate::mvcc::View;
-use crate::types::{Index, MemberId, Revision, Term, Ticket, Time};
+use crate::museum::failpoint;
+use crate::policy::{Decision, Policies};
+use crate::types::{MemberId, Ticket, Time};
+use announcer::Announcer;
 use checkpoints::Checkpoints;
+use context::Context;
 use corruption::CorruptionChecks;
 use leadership::Leadership;
+use leases::Leases;
+use membership::Reconfiguration;
 use policies::Automation;
 use queries::{Queries, Query};
-use renewals::Renewals;
-use snapshots::{AcceptedState, IncomingSnapshot, OutgoingSnapshot};
+use reads::ReadPurpose;
+use snapshots::Snapshots;
 use upkeep::{COMPACT_INTERVAL, Upkeep};
-use waiting::{Proposals, ReadPurpose, Reads};
+use versions::Versions;
 
 /// The limit on pending proposals and reads. Further requests fail with `too many requests`.
 const OPEN_REQUESTS_MAX: usize = 1 << 16;
-/// The timeout after which a ReadIndex round is retried, as in etcd.
-const READ_RETRY: Duration = Duration::from_millis(500);
 
 /// One member's state machine.
 #[derive(Debug)]
 pub struct Node {
-    config: Config,
-    consensus: Consensus,
-    /// The replicated state, built by applying the log.
-    state: State,
-    /// Pending proposals.
-    proposals: Proposals,
-    /// Pending linearizable reads.
-    reads: Reads,
-    /// Pending lease renewals. An unconfirmed renewal also has an entry in `reads`.
-    renewals: Renewals,
-    /// Queries that wait for the applied state to catch up.
-    queries: Queries,
-    /// The replies to physical compactions, held until their rows are removed.
-    compactions: Vec<(Ticket, Response)>,
-    /// The current leader and any pending leadership transfers.
-    leadership: Leadership,
-    /// The timers and flags for the node's internal proposals.
-    upkeep: Upkeep,
-    /// The state of the opt-in leader policies, such as automatic learner promotion.
-    automation: Automation,
-    /// The checkpoint schedule and the requests that wait for a checkpoint.
-    checkpoints: Checkpoints,
-    /// The state of the periodic corruption checks.
-    corruption_checks: CorruptionChecks,
-    /// A received snapshot that has not been passed to Raft yet.
-    incoming_snapshot: Option<IncomingSnapshot>,
-    /// The state of a snapshot that Raft has accepted, held until the log is reset.
-    accepted_snapshot: Option<Box<AcceptedState>>,
-    /// Snapshot transfers that are in progress or recently finished, by receiver.
-    outgoing_snapshots: BTreeMap<MemberId, OutgoingSnapshot>,
-    /// The time at which each connected peer became reachable.
-    active_since: BTreeMap<MemberId, Time>,
-    /// When this member will exit, if it was removed. Until then it rejects clients but still
-    /// exchanges Raft messages.
-    exit_at: Option<Time>,
-    /// The ID generator for internal proposals and ReadIndex contexts.
-    ids: RequestIds,
-    /// The time of the latest input. Never decreases.
-    now: Time,
-    /// When the next tick is due.
+    cx: Context,
+    /// When the next Raft tick is due.
     tick_due: Time,
-    metrics: measure::NodeMetrics,
-    /// The outputs that the next `flush` will return.
-    out: Vec<Output>,
-    /// The (revision, compact revision) at the last [`Output::StoreAdvanced`].
-    announced: (Revision, Revision),
-    /// The member and alarm lists for [`Status`], cached and rebuilt on each change.
-    members: Arc<Vec<pb::Member>>,
-    removed: Arc<Vec<MemberId>>,
-    alarms: Arc<Vec<pb::AlarmMember>>,
-    /// Each member's server version, as reported by the driver. `None` for an unreachable member.
-    member_versions: BTreeMap<u64, Option<MajorMinor>>,
-    /// The last index that was already in the log at startup.
-    recovered_last: Index,
-    /// Whether the node has stopped for good and ignores all input.
-    stopped: bool,
-}
-
-/// A member's view of itself and its cluster, for RPCs, metrics and health checks.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Status {
-    /// The leader, if one is known.
-    pub leader: Option<MemberId>,
-    /// Whether this member is a learner.
-    pub is_learner: bool,
-    /// Whether this member has published its name and client URLs, after which it may serve
-    /// clients.
-    pub is_published: bool,
-    /// The current term.
-    pub term: Term,
-    /// The commit index.
-    pub committed: Index,
-    /// The applied index.
-    pub applied: Index,
-    /// The store's revision at the applied index.
-    pub revision: Revision,
-    /// The index and term of the last log entry.
-    pub last: (Index, Term),
-    /// Alarms raised anywhere in the cluster, sorted.
-    pub alarms: Arc<Vec<pb::AlarmMember>>,
-    /// All members, sorted by ID.
-    pub members: Arc<Vec<pb::Member>>,
-    /// The IDs of removed members, ascending.
-    pub removed: Arc<Vec<MemberId>>,
-    /// The cluster version (`X.Y.0`), once decided.
-    pub cluster_version: Option<String>,
-    /// The most recent downgrade, whether in progress or finished.
-    pub downgrade: Option<Downgrade>,
-    /// Whether this member has checkpointed at the downgrade's target version, so that an older
-    /// binary can read its data.
-    pub is_ready_for_downgrade: bool,
-    /// Bytes counted against the quota.
-    pub size_bytes: u64,
-    /// Bytes in use after compaction.
-    pub size_in_use_bytes: u64,
-    /// The number of proposals that await a reply.
-    pub proposals_pending: usize,
-    /// The number of leader changes observed, counting the first leader.
-    pub leader_changes: u64,
+    announcer: Announcer,
+    automation: Automation,
+    checkpoints: Checkpoints,
+    corruption_checks: CorruptionChecks,
+    leadership: Leadership,
+    leases: Leases,
+    queries: Queries,
+    reconfiguration: Reconfiguration,
+    snapshots: Snapshots,
+    upkeep: Upkeep,
+    versions: Versions,
 }
 
 impl Node {
@@ -182,123 +103,102 @@ impl Node {
     /// timeout is shortened.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let mut node = Self::without_tick_advance(config, recovered, now);
-        node.shorten_first_election();
+        // The member heard from no leader while it was down. Pre-vote keeps an early campaign from
+        // disrupting one.
+        if node.cx.config.pre_vote {
+            for _ in 1..node.cx.config.election_ticks {
+                node.cx.consensus.tick();
+            }
+        }
         node
     }
 
     /// Like [`Self::new`], but waits a full election timeout at startup
     /// (`--initial-election-tick-advance=false`).
-    pub fn without_tick_advance(config: Config, recovered: Recovered, now: Time) -> Self {
-        let Recovered {
-            hard_state,
-            snapshot_index,
-            snapshot_term,
-            entries,
-            older,
-            state,
-            is_bootstrap,
-            reconciliation,
-        } = recovered;
-        // Use the last index, because the commit index on disk can lag behind the committed
-        // entries.
-        let recovered_last = entries
-            .last()
-            .map_or(snapshot_index, |entry| Index(entry.index));
-        let bootstrap = is_bootstrap.then(|| (entries.clone(), hard_state));
-        let checkpoints = Checkpoints::new(&state);
-        let start = consensus::InitialState {
-            hard_state,
-            conf_state: state.membership.conf_state(),
-            snapshot_index,
-            snapshot_term,
-            entries: consensus::entries_in(entries).expect("recovery validated every entry"),
-            older,
-        };
-        let mut node = Self {
-            consensus: Consensus::new(&config, start),
-            proposals: Proposals::default(),
-            reads: Reads::default(),
-            renewals: Renewals::new(),
-            queries: Queries::new(),
-            compactions: Vec::new(),
-            leadership: Leadership::new(now),
-            upkeep: Upkeep::new(now),
+    pub fn without_tick_advance(config: Config, mut recovered: Recovered, now: Time) -> Self {
+        let reconciliation = recovered.reconciliation.take();
+        let mut cx = Context::new(config, recovered, now);
+        Self {
+            tick_due: now.after(cx.config.tick),
+            announcer: Announcer::new(&mut cx),
             automation: Automation::default(),
-            checkpoints,
-            corruption_checks: CorruptionChecks::new(
-                now,
-                config.corrupt_check_interval,
-                config.compact_hash_check_interval,
-            ),
-            incoming_snapshot: None,
-            accepted_snapshot: None,
-            outgoing_snapshots: BTreeMap::new(),
-            active_since: BTreeMap::new(),
-            exit_at: None,
-            ids: config.request_ids.clone(),
-            now,
-            tick_due: now.after(config.tick),
-            metrics: measure::NodeMetrics::default(),
-            out: Vec::new(),
-            announced: (state.store.revision(), state.store.compact_revision()),
-            members: Arc::default(),
-            removed: Arc::default(),
-            alarms: Arc::default(),
-            member_versions: BTreeMap::from([(config.member.0, major_minor(ETCD_VERSION))]),
-            recovered_last,
-            stopped: false,
-            state,
-            config,
-        };
-        if let Some((entries, hard_state)) = bootstrap {
-            node.consensus
-                .write_bootstrap(entries, hard_state, &mut node.out);
+            checkpoints: Checkpoints::new(&mut cx, reconciliation.as_ref()),
+            corruption_checks: CorruptionChecks::new(&cx),
+            leadership: Leadership::new(now),
+            leases: Leases::default(),
+            queries: Queries::default(),
+            reconfiguration: Reconfiguration::default(),
+            snapshots: Snapshots::default(),
+            upkeep: Upkeep::default(),
+            versions: Versions::new(&cx),
+            cx,
         }
-        if let Some(reconciliation) = reconciliation {
-            // No `.snap` file describes etcd's `db` file, so a follower must get a new checkpoint.
-            node.checkpoints.record = None;
-            if reconciliation.is_file_stale {
-                node.make_checkpoint_due();
-            }
+    }
+
+    /// Makes a restarted member campaign as soon as it reaches its peers, if its last vote was for
+    /// itself. Such a member was probably the leader, so a fully restarted cluster need not wait
+    /// for an election timeout. Has no effect without pre-vote, which protects an existing leader
+    /// from disruption.
+    pub fn campaign_on_restart(&mut self) {
+        if self.cx.config.pre_vote {
+            self.leadership.campaign_on_restart();
         }
-        let checkpoint = node.checkpoints.record.clone();
-        node.consensus.offer_checkpoint(checkpoint.as_ref());
-        if node.state.membership.is_removed(node.config.member) {
-            node.schedule_exit();
-        }
-        node.refresh_alarms();
-        node.announce_peers();
-        node
+    }
+
+    /// Sets the policies that this member follows while it is the leader. A new node has none.
+    pub fn set_policies(&mut self, policies: Policies) {
+        self.automation.set_policies(policies, &self.cx.config);
+    }
+
+    /// Drains the automatic actions taken since the last call, each with its reason.
+    pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
+        self.automation.take_decisions()
+    }
+
+    /// Sets a monotonic clock for measuring apply latency. The driver must then drain the samples
+    /// with [`Self::take_applied`] after each flush.
+    pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
+        self.cx.metrics.set_stopwatch(stopwatch);
+    }
+
+    /// Drains the latency samples of the requests applied since the last call.
+    pub fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {
+        self.cx.metrics.take_applied()
     }
 
     /// Handles one input. Any resulting outputs are buffered until [`Node::flush`].
     pub fn handle(&mut self, now: Time, input: Input) {
-        self.now = self.now.max(now);
-        if self.stopped {
+        let cx = &mut self.cx;
+        cx.now = cx.now.max(now);
+        if cx.lifecycle.is_stopped() {
             return;
         }
         match input {
             Input::Wake => {}
             Input::Receive { from, message } => self.on_message(from, message),
-            Input::Request { ticket, .. } if self.exit_at.is_some() => {
-                self.reply(ticket, Err(RequestError::Stopped));
-            }
             Input::Request { ticket, request } => self.on_request(ticket, request),
-            Input::Written(number) => self.consensus.on_written(number, &mut self.out),
-            Input::EntriesRead { first, entries } => self.consensus.on_entries_read(first, entries),
-            Input::Checkpointed { index, done } => self.on_checkpointed(index, done),
+            Input::Written(number) => cx.consensus.on_written(number, &mut cx.out),
+            Input::EntriesRead { first, entries } => cx.consensus.on_entries_read(first, entries),
+            Input::Checkpointed { index, done: true } => {
+                let purge_before = self.snapshots.purge_before(cx, index);
+                self.checkpoints.on_written(cx, index, purge_before);
+            }
+            Input::Checkpointed { index, done: false } => self.checkpoints.on_failed(cx, index),
             Input::SnapshotReceived {
                 from,
                 message,
                 image,
-            } => self.on_snapshot(from, message, image),
-            Input::SnapshotSent { to, done } => self.on_snapshot_sent(to, done),
-            Input::HashesGathered(gathered) => self.on_hashes_gathered(gathered),
-            Input::Unreachable(member) => self.consensus.report_unreachable(member),
-            Input::PeerActivity { member, is_active } => self.on_peer_activity(member, is_active),
+            } => self.snapshots.on_received(cx, from, message, image),
+            Input::SnapshotSent { to, done } => self.snapshots.on_sent(cx, to, done),
+            Input::HashesGathered(gathered) => self.corruption_checks.on_hashes(cx, gathered),
+            Input::Unreachable(member) => cx.consensus.report_unreachable(member),
+            Input::PeerActivity { member, is_active } if is_active => {
+                self.reconfiguration.on_peer_connected(member, cx.now);
+                self.leadership.on_peer_connected();
+            }
+            Input::PeerActivity { member, .. } => self.reconfiguration.on_peer_disconnected(member),
             Input::PeerVersion { member, version } => {
-                let version = version.as_deref().and_then(major_minor);
-                self.member_versions.insert(member.0, version);
+                self.versions.on_peer_version(member, version.as_deref());
             }
         }
         self.run_ticks();
@@ -307,258 +207,192 @@ impl Node {
     /// Runs all pending work and appends the outputs to `out`, in order. Call once per batch of
     /// inputs.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
-        while !self.stopped {
-            self.run_upkeep();
-            self.process_incoming_snapshot();
+        while !self.cx.lifecycle.is_stopped() {
+            self.run_background_work();
             // Release reads first, so that a waiting promotion is proposed in this iteration.
             self.release_reads();
-            self.propose_queued();
-            self.begin_read_round();
-            self.consensus.notify_commit(self.now);
-            let Some(progress) = self.consensus.step(&mut self.out) else {
+            let cx = &mut self.cx;
+            cx.proposals.submit(&mut cx.consensus);
+            cx.reads
+                .begin_when_due(cx.now, &mut cx.consensus, &mut cx.ids);
+            cx.consensus.notify_commit(cx.now);
+            let Some(outcome) = cx.consensus.step(&mut cx.out) else {
                 break;
             };
-            if progress.is_restored {
-                self.restore();
+            if outcome.is_restored {
+                self.restore_snapshot();
             }
-            for (context, index) in progress.reads {
-                self.reads.confirm(&context, index);
+            for (context, index) in outcome.reads {
+                self.cx.reads.confirm(&context, index);
             }
-            self.apply_committed(progress.committed);
+            self.apply_committed(outcome.committed);
         }
-        self.consensus.request_old_entries(&mut self.out);
-        self.list_leases_without_leader();
-        self.retry_renewals();
-        self.announce_store();
-        self.track_outgoing_snapshots();
-        self.exit_when_due();
-        out.append(&mut self.out);
+        let cx = &mut self.cx;
+        cx.consensus.request_old_entries(&mut cx.out);
+        self.queries.list_leases_without_leader(cx);
+        self.leases.retry_renewals(cx);
+        self.announcer.announce_store(cx);
+        self.snapshots.track_outgoing(&cx.out);
+        cx.lifecycle.exit_when_due(cx.now, &mut cx.out);
+        out.append(&mut cx.out);
     }
 
     /// Returns the time by which the driver must pass [`Input::Wake`]. The node needs no other
     /// timer.
     pub fn deadline(&self) -> Time {
-        if self.stopped {
+        let cx = &self.cx;
+        if cx.lifecycle.is_stopped() {
             return Time::NEVER;
         }
         // A compaction that is blocked by a reader is retried on the next tick, to avoid spinning.
-        if self.state.store.is_compacting() && !self.state.store.is_compaction_blocked() {
-            return self.now.after(COMPACT_INTERVAL);
+        if cx.state.store.is_compacting() && !cx.state.store.is_compaction_blocked() {
+            return cx.now.after(COMPACT_INTERVAL);
         }
-        let read_retry = match self.reads.newest_round_start() {
-            Some(started_at) if self.can_confirm_reads() => started_at.after(READ_RETRY),
-            _ => Time::NEVER,
-        };
         // While nothing can be proposed, ignore lease expirations. A later tick handles them.
-        let leases = if self.can_propose_internal() {
-            self.state.lessor.deadline()
+        let leases = if cx.can_propose_internal() {
+            cx.state.lessor.deadline()
         } else {
             Time::NEVER
         };
         self.tick_due
             .min(leases)
-            .min(read_retry)
-            .min(self.consensus.notify_deadline())
-            .min(self.exit_at.unwrap_or(Time::NEVER))
+            .min(cx.reads.deadline(&cx.consensus))
+            .min(cx.consensus.notify_deadline())
+            .min(cx.lifecycle.deadline())
     }
 
-    /// Returns a read handle for the store.
-    pub fn view(&self) -> View {
-        self.state.store.view()
-    }
-
-    /// Returns a handle for permission checks.
-    pub fn auth(&self) -> AuthView {
-        self.state.auth.view()
-    }
-
-    /// Returns the member's current status.
-    pub fn status(&self) -> Status {
-        let me = self.state.membership.member(self.config.member);
-        Status {
-            leader: self.consensus.leader(),
-            is_learner: me.is_some_and(|member| member.is_learner),
-            is_published: self.upkeep.is_published,
-            term: self.consensus.term(),
-            committed: self.consensus.committed(),
-            applied: self.state.index,
-            revision: self.state.store.revision(),
-            last: (self.consensus.last_index(), self.consensus.last_term()),
-            alarms: Arc::clone(&self.alarms),
-            members: Arc::clone(&self.members),
-            removed: Arc::clone(&self.removed),
-            cluster_version: self.state.cluster_version.clone(),
-            downgrade: self.state.downgrade.clone(),
-            is_ready_for_downgrade: self.is_ready_for_downgrade(),
-            size_bytes: self.state.store.size_bytes(),
-            size_in_use_bytes: self.state.store.size_bytes(),
-            proposals_pending: self.proposals.open_count(),
-            leader_changes: self.leadership.changes,
-        }
-    }
-
-    /// The current term.
-    pub fn term(&self) -> Term {
-        self.consensus.term()
-    }
-
-    /// The commit index.
-    pub fn committed(&self) -> Index {
-        self.consensus.committed()
-    }
-
-    /// The index of the last applied entry.
-    pub fn applied(&self) -> Index {
-        self.state.index
-    }
-
-    /// Whether this member is the leader.
-    pub fn is_leader(&self) -> bool {
-        self.consensus.is_leader()
-    }
-
-    /// The voters and learners in the active Raft configuration.
-    pub fn conf_state(&self) -> quorate_proto::raftpb::ConfState {
-        self.consensus.conf_state()
-    }
-
-    /// Returns all leases that are granted and not yet revoked, sorted by ID.
-    pub fn leases(&self) -> impl Iterator<Item = quorate_proto::leasepb::Lease> + '_ {
-        self.state.lessor.export()
-    }
-
-    fn on_message(&mut self, from: MemberId, message: quorate_proto::raftpb::Message) {
-        // Drop a message whose `from` field differs from the sender that the transport identified.
-        if message.from == from.0 && !self.state.membership.is_removed(from) {
-            self.record_peer_message(from);
+    fn on_message(&mut self, from: MemberId, message: raftpb::Message) {
+        if self.cx.is_valid_sender(from, message.from) {
+            self.automation.on_message(from);
             // A malformed message is dropped, as if the network had lost it.
-            let _ = self.consensus.receive(message);
+            let _ = self.cx.consensus.receive(message);
         }
     }
 
     fn on_request(&mut self, ticket: Ticket, request: Request) {
-        if self.proposals.open_count() + self.reads.open_count() >= OPEN_REQUESTS_MAX {
-            return self.reply(ticket, Err(RequestError::RequestTooManyRequests));
+        let cx = &mut self.cx;
+        if cx.lifecycle.is_removed() {
+            return cx.reply(ticket, Err(RequestError::Stopped));
         }
+        if cx.proposals.open_count() + cx.reads.open_count() >= OPEN_REQUESTS_MAX {
+            return cx.reply(ticket, Err(RequestError::RequestTooManyRequests));
+        }
+        let mut query = |query| self.queries.on_request(cx, ticket, query);
         match request {
-            Request::Propose(payload) => {
-                self.proposals
-                    .open(self.now, ticket, Proposal::Request(payload));
+            Request::Propose(data) => cx.proposals.open(cx.now, ticket, Proposal::Request(data)),
+            Request::ReadIndex => cx.reads.enqueue(cx.now, ticket, ReadPurpose::Read),
+            Request::ChangeMembers(MembersChange::Promote(id)) => query(Query::Promotion(id)),
+            Request::ChangeMembers(change) => self.reconfiguration.on_request(cx, ticket, &change),
+            Request::LeaseRenew(id) => self.leases.on_renew(cx, ticket, id),
+            Request::LeaseTimeToLive { id, keys } => query(Query::TimeToLive { id, keys }),
+            Request::LeaseLeases => query(Query::Leases),
+            Request::PermitLease { who, id, writes } => {
+                let State { auth, lessor, .. } = &cx.state;
+                let permitted = auth::permit_lease(auth.rules(), lessor, &who, id, writes);
+                cx.reply(ticket, permitted.map(|()| Response::Permitted));
             }
-            Request::ChangeMembers(MembersChange::Promote(learner)) => {
-                self.on_query(ticket, Query::Promotion(learner));
-            }
-            Request::ChangeMembers(change) => self.on_membership_change(ticket, &change),
-            Request::ReadIndex => self.reads.enqueue(self.now, ticket, ReadPurpose::Read),
-            Request::LeaseRenew(id) => self.on_renew(ticket, id),
-            Request::LeaseTimeToLive { id, keys } => {
-                self.on_query(ticket, Query::TimeToLive { id, keys });
-            }
-            Request::LeaseLeases => self.on_query(ticket, Query::Leases),
-            Request::PermitLease {
-                who: identity,
-                id,
-                writes,
-            } => {
-                let State { auth, lessor, .. } = &self.state;
-                let permitted = auth::permit_lease(auth.rules(), lessor, &identity, id, writes);
-                self.reply(ticket, permitted.map(|()| Response::Permitted));
-            }
-            Request::TransferLeader(target) => self.on_transfer(ticket, target),
-            Request::Checkpoint => self.checkpoints.waiting.push(ticket),
-            Request::Image => self.checkpoints.backup_requests.push(ticket),
+            Request::TransferLeader(target) => self.leadership.transfer(cx, ticket, target),
+            Request::Checkpoint => self.checkpoints.request_checkpoint(ticket),
+            Request::Image => self.checkpoints.request_backup(ticket),
         }
     }
 
-    fn reply(&mut self, ticket: Ticket, result: Result<Response, RequestError>) {
-        self.out.push(Output::Reply { ticket, result });
-    }
-
-    /// Submits the queued proposals to Raft as one batch.
-    fn propose_queued(&mut self) {
-        let may_change = !self.consensus.has_pending_change();
-        let proposals = self.proposals.queued(may_change);
-        if !proposals.is_empty() && self.consensus.propose(proposals) {
-            self.proposals.on_accepted(may_change);
+    /// Runs the Raft ticks that are due. After a stall, at most one election timeout of ticks is
+    /// run. Leases are extended by the rest of the stall, because their clients could not renew
+    /// them.
+    fn run_ticks(&mut self) {
+        let cx = &mut self.cx;
+        let is_late = self.tick_due.after(cx.config.tick) <= cx.now;
+        if is_late && cx.consensus.is_leader() {
+            let followers = cx.state.membership.members().count() - 1;
+            cx.metrics.counts.heartbeats_late += followers as u64;
+        }
+        let mut budget = cx.config.election_ticks;
+        while self.tick_due <= cx.now && budget > 0 {
+            budget -= 1;
+            self.tick_due = self.tick_due.after(cx.config.tick);
+            cx.consensus.tick();
+            self.automation.on_tick(cx, &self.reconfiguration);
+        }
+        if self.tick_due <= cx.now {
+            let stall = cx.now.since(self.tick_due);
+            self.tick_due = cx.now.after(cx.config.tick);
+            failpoint!(RevocationPassedOn => return);
+            cx.state.lessor.prolong(stall);
         }
     }
 
-    /// Queues a proposal that originates from this node rather than from a client.
-    fn propose_internal(&mut self, request: pb::InternalRaftRequest) {
-        let id = self.ids.take();
-        let ends_lease = request.lease_revoke.is_some();
-        let header = Some(self.state.auth.internal_request_header(id, ends_lease));
-        let payload = pb::InternalRaftRequest { header, ..request }.encode_to_vec();
-        self.proposals.queue(Ticket(id), Bytes::from(payload));
-    }
-
-    /// Starts one ReadIndex round for all waiting reads, if one is due.
-    fn begin_read_round(&mut self) {
-        let retry_cutoff = self.now.0.checked_sub(nanos(READ_RETRY)).map(Time);
-        let term = self.consensus.term();
-        if self.reads.may_begin(retry_cutoff, term) && self.can_confirm_reads() {
-            #[cfg(feature = "museum")]
-            if let Some(context) = self.reads.reuse_context(self.now, term) {
-                return self.consensus.read_index(context);
+    /// Runs the work that no input triggers directly. Called before each Raft step.
+    fn run_background_work(&mut self) {
+        if self.leadership.update(&mut self.cx) {
+            self.versions.on_new_leader(self.cx.now);
+        }
+        self.leases.demote_if_deposed(&mut self.cx);
+        self.expire_requests();
+        let cx = &mut self.cx;
+        self.upkeep.run_compaction_step(cx);
+        self.checkpoints.start_when_due(cx);
+        self.checkpoints.serve_backups(cx);
+        if !cx.lifecycle.is_removed() {
+            Leadership::campaign_if_sole_voter(cx);
+        }
+        if cx.can_propose_internal() {
+            self.upkeep.publish_when_due(cx);
+            self.upkeep.raise_no_space_when_due(cx);
+            self.corruption_checks.start_when_due(cx);
+            if cx.consensus.is_leader() {
+                Leases::propose_expirations(cx);
+                let elected_at = self.leadership.elected_at();
+                self.versions.propose_when_due(cx, elected_at);
             }
-            let context = self.ids.take().to_be_bytes();
-            let own = Bytes::copy_from_slice(&context);
-            self.reads.begin(self.now, term, own);
-            self.consensus.read_index(context.to_vec());
         }
+        let is_checkpointing = self.checkpoints.is_writing();
+        self.snapshots.pass_to_raft(cx, is_checkpointing);
     }
 
-    /// Whether there is a leader that can serve ReadIndex requests.
-    fn can_confirm_reads(&self) -> bool {
-        match self.consensus.leader() {
-            None => false,
-            Some(leader) if leader == self.config.member => self.consensus.can_confirm_reads(),
-            Some(_) => true,
+    /// Fails the requests that have exceeded the request timeout.
+    fn expire_requests(&mut self) {
+        let cx = &mut self.cx;
+        let timeout = nanos(cx.config.request_timeout);
+        let Some(cutoff) = cx.now.0.checked_sub(timeout).map(Time) else {
+            return;
+        };
+        for (ticket, started) in cx.proposals.expire(cutoff) {
+            cx.reply(ticket, Err(self.leadership.timeout_error(cx, started)));
         }
-    }
-
-    fn release_reads(&mut self) {
-        for read in self.reads.release(self.state.index) {
+        for read in cx.reads.expire(cutoff) {
             match read.purpose {
-                ReadPurpose::Read => self.reply(read.ticket, Ok(Response::ReadReady)),
-                ReadPurpose::Renewal => self.confirm_renewal(read.ticket),
-                ReadPurpose::CorruptionCheck => self.on_corruption_read_confirmed(),
-                ReadPurpose::Query => self.on_query_ready(read.ticket),
+                ReadPurpose::Read => cx.reply(read.ticket, Err(RequestError::Timeout)),
+                ReadPurpose::Renewal => self.leases.on_read_timeout(cx, read.ticket),
+                ReadPurpose::CorruptionCheck => self.corruption_checks.on_read_timeout(),
+                ReadPurpose::Query => self.queries.on_read_timeout(cx, read.ticket),
+            }
+        }
+        self.leases.expire_renewals(cx, cutoff);
+    }
+
+    /// Resumes the reads whose read index has been applied.
+    fn release_reads(&mut self) {
+        let cx = &mut self.cx;
+        for read in cx.reads.release(cx.state.index) {
+            match read.purpose {
+                ReadPurpose::Read => cx.reply(read.ticket, Ok(Response::ReadReady)),
+                ReadPurpose::Renewal => self.leases.on_read_confirmed(read.ticket),
+                ReadPurpose::CorruptionCheck => self.corruption_checks.on_read_confirmed(cx),
+                ReadPurpose::Query => self.queries.serve(cx, read.ticket, &self.reconfiguration),
             }
         }
     }
 
-    fn announce_store(&mut self) {
-        let now = (
-            self.state.store.revision(),
-            self.state.store.compact_revision(),
-        );
-        if now != self.announced {
-            self.announced = now;
-            self.out.push(Output::StoreAdvanced);
-        }
-    }
-
-    fn announce_peers(&mut self) {
-        self.members = Arc::new(self.state.membership.to_proto());
-        self.removed = Arc::new(self.state.membership.removed().collect());
-        self.out.push(Output::Peers(
-            self.state.membership.peers_of(self.config.member),
-        ));
-    }
-
-    fn refresh_alarms(&mut self) {
-        let alarms = self
-            .state
-            .alarms
-            .iter()
-            .map(|&(member_id, alarm)| pb::AlarmMember { member_id, alarm });
-        self.alarms = Arc::new(alarms.collect());
-    }
-
-    fn stop(&mut self, reason: String) {
-        self.stopped = true;
-        self.out.push(Output::Stop(reason));
+    /// Adopts the state of a received snapshot, after Raft has reset its log.
+    fn restore_snapshot(&mut self) {
+        let cx = &mut self.cx;
+        let is_stale = self.snapshots.restore(cx);
+        self.checkpoints.on_installed(cx, is_stale);
+        // The pending compactions are logically complete, because their store was replaced.
+        self.upkeep.on_compaction_finished(cx);
+        self.announcer.on_alarms_changed(cx);
+        self.announcer.on_members_changed(cx);
     }
 }
 

@@ -1,14 +1,11 @@
 //! Executes the leader's automatic actions, which [`crate::policy`] decides. They pass the same
 //! checks and use the same log entries as an operator's requests.
 
-use bytes::Bytes;
-use prost::Message as _;
-
-use super::Node;
-use crate::boundary::MembersChange;
-use crate::member;
+use super::context::Context;
+use super::membership::Reconfiguration;
+use crate::boundary::{Config, MembersChange};
 use crate::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
-use crate::types::{Index, MemberId, Ticket};
+use crate::types::{Index, MemberId};
 
 /// The state of the leader policies.
 #[derive(Debug, Default)]
@@ -18,72 +15,62 @@ pub(super) struct Automation {
     decisions: Vec<Decision>,
 }
 
-impl Node {
-    /// Sets the policies that this member follows while it is the leader. A new node has none.
-    pub fn set_policies(&mut self, policies: Policies) {
-        let config = &self.config;
-        self.automation.monitor =
+impl Automation {
+    pub(super) fn set_policies(&mut self, policies: Policies, config: &Config) {
+        self.monitor =
             PolicyMonitor::new(policies, config.member, config.tick, config.election_ticks);
     }
 
-    /// Drains the automatic actions taken since the last call, each with its reason.
-    pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
-        self.automation.decisions.drain(..)
+    pub(super) fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
+        self.decisions.drain(..)
     }
 
-    pub(super) fn record_peer_message(&mut self, from: MemberId) {
-        if let Some(monitor) = &mut self.automation.monitor {
+    pub(super) fn on_message(&mut self, from: MemberId) {
+        if let Some(monitor) = &mut self.monitor {
             monitor.on_message(from);
         }
     }
 
     /// Updates the policy monitor for one tick and executes its decision, if any.
-    pub(super) fn run_policies(&mut self) {
-        let Some(mut monitor) = self.automation.monitor.take() else {
+    pub(super) fn on_tick(&mut self, cx: &mut Context, reconfiguration: &Reconfiguration) {
+        let Some(monitor) = &mut self.monitor else {
             return;
         };
-        if self.consensus.is_leader() && self.consensus.has_committed_in_term() {
-            monitor.on_tick(self.consensus.last_index(), &self.member_samples());
-            let can_act = !self.consensus.has_pending_change() && self.can_propose_internal();
-            let decision = monitor.decide().filter(|_| can_act);
-            if let Some(decision) = decision.filter(|decision| self.execute_step(decision.step)) {
-                monitor.on_step();
-                self.automation.decisions.push(decision);
-            }
-        } else {
-            monitor.reset();
+        if !cx.consensus.is_leader() || !cx.consensus.has_committed_in_term() {
+            return monitor.reset();
         }
-        self.automation.monitor = Some(monitor);
-    }
-
-    fn member_samples(&self) -> Vec<MemberSample> {
-        let members = self.state.membership.members();
-        let samples = members.map(|member| MemberSample {
-            id: member.id,
-            is_voter: !member.is_learner,
-            is_started: !member.name.is_empty(),
-            matched: self.consensus.matched(member.id).unwrap_or(Index(0)),
-        });
-        samples.collect()
-    }
-
-    /// Starts `step`. Returns `false` if the checks that apply to an operator's request reject it.
-    fn execute_step(&mut self, step: Step) -> bool {
-        let change = match step {
-            Step::HandOver(to) => {
-                self.consensus.transfer_leader(to);
-                return self.consensus.is_transferring();
-            }
-            Step::Promote(learner) => MembersChange::Promote(learner),
-            Step::Remove(dead) => MembersChange::Remove(dead),
-        };
-        if self.check_change(&change).is_err() {
-            return false;
+        monitor.on_tick(cx.consensus.last_index(), &member_samples(cx));
+        let can_act = !cx.consensus.has_pending_change() && cx.can_propose_internal();
+        if let Some(decision) = monitor.decide()
+            && can_act
+            && execute(cx, reconfiguration, decision.step)
+        {
+            monitor.on_step();
+            self.decisions.push(decision);
         }
-        let id = self.ids.take();
-        let payload = member::conf_change(id, &change).encode_to_vec();
-        self.proposals
-            .queue_change(Ticket(id), Bytes::from(payload));
-        true
     }
+}
+
+fn member_samples(cx: &Context) -> Vec<MemberSample> {
+    let members = cx.state.membership.members();
+    let samples = members.map(|member| MemberSample {
+        id: member.id,
+        is_voter: !member.is_learner,
+        is_started: !member.name.is_empty(),
+        matched: cx.consensus.matched(member.id).unwrap_or(Index(0)),
+    });
+    samples.collect()
+}
+
+/// Starts `step`. Returns `false` if the checks that apply to an operator's request reject it.
+fn execute(cx: &mut Context, reconfiguration: &Reconfiguration, step: Step) -> bool {
+    let change = match step {
+        Step::HandOver(to) => {
+            cx.consensus.transfer_leader(to);
+            return cx.consensus.is_transferring();
+        }
+        Step::Promote(learner) => MembersChange::Promote(learner),
+        Step::Remove(dead) => MembersChange::Remove(dead),
+    };
+    reconfiguration.propose_internal(cx, &change)
 }

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::Node;
-use super::waiting::ReadPurpose;
+use super::context::Context;
+use super::membership::Reconfiguration;
+use super::reads::ReadPurpose;
 use crate::boundary::{MembersChange, Response};
 use crate::error::RequestError;
 use crate::types::{LeaseId, MemberId, Ticket};
@@ -27,71 +28,65 @@ pub(super) enum Query {
 }
 
 /// The pending queries. Each also has an entry in the read queue.
-pub(super) type Queries = BTreeMap<Ticket, Query>;
+#[derive(Debug, Default)]
+pub(super) struct Queries {
+    pending: BTreeMap<Ticket, Query>,
+}
 
-impl Node {
+impl Queries {
     /// Queues a query, or rejects it if it needs the leader and this member is not the leader.
-    pub(super) fn on_query(&mut self, ticket: Ticket, query: Query) {
-        match query {
-            Query::TimeToLive { .. } if !self.consensus.is_leader() => {
-                return self.reply(ticket, Err(RequestError::NotLeader));
-            }
-            Query::Promotion(_) if !self.consensus.is_leader() => {
-                return self.reply(ticket, Err(RequestError::NotLeader));
-            }
-            // No ReadIndex round is needed, because a deposed leader cannot commit the promotion.
-            Query::Promotion(_) => {
-                let committed = self.consensus.committed();
-                self.reads
-                    .await_applied(self.now, ticket, ReadPurpose::Query, committed);
-            }
-            Query::TimeToLive { .. } | Query::Leases => {
-                self.reads.enqueue(self.now, ticket, ReadPurpose::Query);
-            }
+    pub(super) fn on_request(&mut self, cx: &mut Context, ticket: Ticket, query: Query) {
+        if query != Query::Leases && !cx.consensus.is_leader() {
+            return cx.reply(ticket, Err(RequestError::NotLeader));
         }
-        let previous = self.queries.insert(ticket, query);
+        if let Query::Promotion(_) = query {
+            // No ReadIndex round is needed, because a deposed leader cannot commit the promotion.
+            let committed = cx.consensus.committed();
+            cx.reads.await_applied(cx.now, ticket, committed);
+        } else {
+            cx.reads.enqueue(cx.now, ticket, ReadPurpose::Query);
+        }
+        let previous = self.pending.insert(ticket, query);
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
     }
 
     /// Serves the query for `ticket`, for which the applied state has caught up.
-    pub(super) fn on_query_ready(&mut self, ticket: Ticket) {
-        let query = self.queries.remove(&ticket);
-        self.serve_query(ticket, query.expect("a released query is pending"));
+    pub(super) fn serve(&mut self, cx: &mut Context, ticket: Ticket, members: &Reconfiguration) {
+        match self.pending.remove(&ticket).expect("the query is pending") {
+            Query::TimeToLive { id, keys } => {
+                let ttl = cx.state.lessor.time_to_live(cx.now, id, keys);
+                cx.reply(ticket, ttl.map(Response::LeaseTimeToLive));
+            }
+            Query::Leases => list_leases(cx, ticket),
+            Query::Promotion(id) => members.on_request(cx, ticket, &MembersChange::Promote(id)),
+        }
+    }
+
+    pub(super) fn on_read_timeout(&mut self, cx: &mut Context, ticket: Ticket) {
+        self.pending.remove(&ticket);
+        cx.reply(ticket, Err(RequestError::Timeout));
     }
 
     /// Serves lease listings from local state while there is no leader, so that an operator can
     /// still see them. etcd always serves them locally.
-    pub(super) fn list_leases_without_leader(&mut self) {
-        if self.queries.is_empty() || self.consensus.leader().is_some() {
+    pub(super) fn list_leases_without_leader(&mut self, cx: &mut Context) {
+        if self.pending.is_empty() || cx.consensus.leader().is_some() {
             return;
         }
-        let lists = self
-            .queries
-            .extract_if(.., |_, query| *query == Query::Leases);
+        let lists = self.pending.extract_if(.., |_, it| *it == Query::Leases);
         let lists: BTreeSet<_> = lists.map(|(ticket, _)| ticket).collect();
-        self.reads.remove(&lists);
+        cx.reads.remove(&lists);
         for ticket in lists {
-            self.serve_query(ticket, Query::Leases);
+            list_leases(cx, ticket);
         }
     }
+}
 
-    fn serve_query(&mut self, ticket: Ticket, query: Query) {
-        match query {
-            Query::TimeToLive { id, keys } => {
-                let ttl = self.state.lessor.time_to_live(self.now, id, keys);
-                self.reply(ticket, ttl.map(Response::LeaseTimeToLive));
-            }
-            Query::Leases => {
-                let leases = self.state.lessor.leases().into_iter();
-                let listed = pb::LeaseLeasesResponse {
-                    header: None,
-                    leases: leases.map(|id| pb::LeaseStatus { id: id.0 }).collect(),
-                };
-                self.reply(ticket, Ok(Response::LeaseLeases(listed)));
-            }
-            Query::Promotion(learner) => {
-                self.on_membership_change(ticket, &MembersChange::Promote(learner));
-            }
-        }
-    }
+fn list_leases(cx: &mut Context, ticket: Ticket) {
+    let leases = cx.state.lessor.leases().into_iter();
+    let listed = pb::LeaseLeasesResponse {
+        header: None,
+        leases: leases.map(|id| pb::LeaseStatus { id: id.0 }).collect(),
+    };
+    cx.reply(ticket, Ok(Response::LeaseLeases(listed)));
 }

@@ -5,44 +5,25 @@ use quorate_proto::raftpb;
 use crate::apply::reconcile::BaseSnapshot;
 use crate::apply::{self, Reconciliation, RecoverError, State};
 use crate::checkpoint::MemberRecord;
+use crate::consensus::LogContents;
 use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::bootstrap_change;
 use crate::museum::failpoint;
 use crate::mvcc::View;
 use crate::request_ids;
-use crate::types::{Index, MemberId, Term};
+use crate::types::{Index, MemberId};
 
 /// A node's initial state: the contents of its checkpoint and the log entries that follow.
 #[derive(Debug)]
 pub struct Recovered {
-    pub(super) hard_state: raftpb::HardState,
-    pub(super) snapshot_index: Index,
-    pub(super) snapshot_term: Term,
-    pub(super) entries: Vec<raftpb::Entry>,
-    pub(super) older: Vec<(Index, Term)>,
+    pub(super) log: LogContents,
     pub(super) state: State,
     /// Whether the entries and hard state belong to a new cluster and still have to be written to
     /// the WAL.
     pub(super) is_bootstrap: bool,
     /// Set if the state comes from a file of etcd whose membership had to be verified.
     pub(super) reconciliation: Option<Reconciliation>,
-}
-
-/// The Raft state that WAL recovery found.
-#[derive(Clone, Debug, Default)]
-pub struct LogContents {
-    /// The last hard state.
-    pub hard_state: raftpb::HardState,
-    /// The index of the last valid snapshot record.
-    pub snapshot_index: Index,
-    /// The term of that snapshot record.
-    pub snapshot_term: Term,
-    /// The entries after that snapshot, without gaps.
-    pub entries: Vec<raftpb::Entry>,
-    /// The entries up to the snapshot that the WAL still holds and can serve to followers, as
-    /// (first index, term) for each term. They are ascending and contiguous up to the snapshot.
-    pub older: Vec<(Index, Term)>,
 }
 
 impl LogContents {
@@ -61,10 +42,7 @@ impl LogContents {
                 self.snapshot_index.0, applied.0
             )));
         }
-        let last = self
-            .entries
-            .last()
-            .map_or(self.snapshot_index.0, |entry| entry.index);
+        let last = self.last_index().0;
         let commit = self.hard_state.commit;
         if commit > last {
             return Err(RecoverError::Mismatch(format!(
@@ -100,16 +78,11 @@ impl Recovered {
             vote: 0,
             commit: entries.len() as u64,
         };
-        Self {
-            hard_state,
-            snapshot_index: Index(0),
-            snapshot_term: Term(0),
-            entries,
-            older: Vec::new(),
-            state: State::new(Lessor::new(lease)),
-            is_bootstrap: true,
-            reconciliation: None,
-        }
+        let mut recovered = Self::joining(lease);
+        recovered.log.hard_state = hard_state;
+        recovered.log.entries = entries;
+        recovered.is_bootstrap = true;
+        recovered
     }
 
     /// Returns a read handle for the recovered store.
@@ -120,7 +93,7 @@ impl Recovered {
     /// Returns the hard state, the log entries and the applied state, for offline tools that run no
     /// node.
     pub(crate) fn into_parts(self) -> (raftpb::HardState, Vec<raftpb::Entry>, State) {
-        (self.hard_state, self.entries, self.state)
+        (self.log.hard_state, self.log.entries, self.state)
     }
 
     /// How the membership in etcd's `db` file was corrected; `None` if the file could be trusted.
@@ -138,18 +111,14 @@ impl Recovered {
     ///
     /// [`RequestIds::new`]: crate::boundary::RequestIds::new
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
-        request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
+        self.log.request_ids_begin_ms(member, unix_ms, entropy)
     }
 
     /// Creates the empty state of a member that joins a running cluster and catches up from the
     /// leader.
     pub fn joining(lease: lease::Config) -> Self {
         Self {
-            hard_state: raftpb::HardState::default(),
-            snapshot_index: Index(0),
-            snapshot_term: Term(0),
-            entries: Vec::new(),
-            older: Vec::new(),
+            log: LogContents::default(),
             state: State::new(Lessor::new(lease)),
             is_bootstrap: false,
             reconciliation: None,
@@ -191,14 +160,9 @@ impl Recovered {
         let base = base
             .unwrap_or_else(|| BaseSnapshot::new(log.snapshot_index, log.snapshot_term, &unknown));
         let reconciliation = state.reconcile(&base, &log.entries, Index(log.hard_state.commit))?;
-        let hard_state = log.hard_state;
-        failpoint!(VoteForgotten if hard_state.term != 0 => let hard_state = raftpb::HardState { term: 0, vote: 0, ..hard_state });
+        failpoint!(let log = hook node::forget_vote(log));
         Ok(Self {
-            hard_state,
-            snapshot_index: log.snapshot_index,
-            snapshot_term: log.snapshot_term,
-            entries: log.entries,
-            older: log.older,
+            log,
             state,
             is_bootstrap: false,
             reconciliation,

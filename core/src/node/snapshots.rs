@@ -10,30 +10,37 @@
 //! acknowledgment waits until the write is durable. Store views stay valid, so watches resume from
 //! their current revision.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use quorate_proto::raftpb;
 
 use super::checkpoints::snapshot_record;
-use super::{Node, nanos};
+use super::context::Context;
 use crate::apply::{ReceivedSnapshot, State};
 use crate::auth::TokenChange;
-use crate::boundary::{Output, SnapshotRecord};
-use crate::museum::{self, Bug};
+use crate::boundary::Output;
+use crate::consensus::convert::sorted;
+use crate::museum::failpoint;
 use crate::types::{Index, MemberId, Term, Time};
 
 /// How long the entries after a snapshot are retained once it is sent, so that the receiver can
 /// catch up from them, as in etcd.
-const WAL_RETENTION_AFTER_SEND: std::time::Duration = std::time::Duration::from_secs(30);
+const WAL_RETENTION_AFTER_SEND: Duration = Duration::from_secs(30);
 
-/// A received snapshot that has not been passed to Raft yet.
-#[derive(Debug)]
-pub(super) struct IncomingSnapshot {
-    message: raftpb::Message,
-    received: Box<ReceivedSnapshot>,
+/// The snapshot transfers to and from this member.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    /// A received snapshot that has not been passed to Raft yet.
+    incoming: Option<(raftpb::Message, Box<ReceivedSnapshot>)>,
+    /// The state of a snapshot that Raft has accepted, held until the log is reset.
+    accepted: Option<Box<AcceptedState>>,
+    outgoing: BTreeMap<MemberId, OutgoingSnapshot>,
 }
 
 /// A snapshot that Raft has accepted.
 #[derive(Debug)]
-pub(super) struct AcceptedState {
+struct AcceptedState {
     state: State,
     /// Whether the snapshot file has an outdated membership, which `state` corrects.
     is_stale: bool,
@@ -41,181 +48,120 @@ pub(super) struct AcceptedState {
 
 /// A snapshot transfer that is in progress or recently finished.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OutgoingSnapshot {
+struct OutgoingSnapshot {
     /// The snapshot's index. The receiver needs the entries after it.
     index: Index,
     /// When the transfer finished, or `None` while it is in progress.
     finished_at: Option<Time>,
 }
 
-impl Node {
+impl Snapshots {
     /// Validates and queues a received snapshot. It replaces any snapshot that is still queued.
-    pub(super) fn on_snapshot(
+    pub(super) fn on_received(
         &mut self,
+        cx: &mut Context,
         from: MemberId,
         message: raftpb::Message,
         mut received: Box<ReceivedSnapshot>,
     ) {
-        let from_member = message.from == from.0 && !self.state.membership.is_removed(from);
-        if !from_member
+        if !cx.is_valid_sender(from, message.from)
             || received.reconcile(&message).is_err()
             || !metadata_matches(&message, &received)
         {
-            return self.out.push(Output::Discard(received.install));
+            return cx.out.push(Output::Discard(received.install));
         }
-        let waiting = self
-            .incoming_snapshot
-            .replace(IncomingSnapshot { message, received });
-        if let Some(IncomingSnapshot { received, .. }) = waiting {
-            self.out.push(Output::Discard(received.install));
+        if let Some((_, replaced)) = self.incoming.replace((message, received)) {
+            cx.out.push(Output::Discard(replaced.install));
         }
     }
 
     /// Passes the queued snapshot to Raft. Waits for a running checkpoint, which would otherwise
     /// overwrite the installed file.
-    pub(super) fn process_incoming_snapshot(&mut self) {
-        if self.incoming_snapshot.is_none() || self.consensus.is_restoring() {
+    pub(super) fn pass_to_raft(&mut self, cx: &mut Context, is_checkpointing: bool) {
+        if self.incoming.is_none() || cx.consensus.is_restoring() {
             return;
         }
-        if self.checkpoints.in_flight.is_some() && !museum::strikes(Bug::CheckpointDuringInstall) {
-            return;
-        }
-        let Some(IncomingSnapshot { message, received }) = self.incoming_snapshot.take() else {
+        failpoint!(CheckpointDuringInstall if is_checkpointing => let is_checkpointing = false);
+        let Some((message, received)) = self.incoming.take_if(|_| !is_checkpointing) else {
             return;
         };
-        let record = snapshot_record(&received.state);
-        let ReceivedSnapshot {
-            state,
-            install,
-            is_stale,
-            ..
-        } = *received;
+        let (state, install, is_stale) = (received.state, received.install, received.is_stale);
         // A crash during an installation can leave the state ahead of the log. Discard an older
         // snapshot, but accept one at the same index, because the log still needs it.
-        if state.index < self.state.index {
-            return self.out.push(Output::Discard(install));
+        if state.index < cx.state.index {
+            return cx.out.push(Output::Discard(install));
         }
-        match self.consensus.receive_snapshot(message, record, install) {
-            Ok(()) => self.accepted_snapshot = Some(Box::new(AcceptedState { state, is_stale })),
-            Err(install) => self.out.push(Output::Discard(install)),
+        let record = snapshot_record(&state);
+        match cx.consensus.receive_snapshot(message, record, install) {
+            Ok(()) => self.accepted = Some(Box::new(AcceptedState { state, is_stale })),
+            Err(install) => cx.out.push(Output::Discard(install)),
         }
     }
 
-    /// Replaces the applied state with the accepted snapshot, after Raft has reset the log.
-    pub(super) fn restore(&mut self) {
-        let AcceptedState {
-            mut state,
-            is_stale,
-        } = *self
-            .accepted_snapshot
-            .take()
-            .expect("Raft only restores a snapshot that was accepted");
-        assert!(
-            state.index >= self.state.index,
-            "a snapshot never rolls the state back"
-        );
+    /// Replaces the applied state with the accepted snapshot, after Raft has reset the log. Returns
+    /// whether the snapshot file has an outdated membership.
+    pub(super) fn restore(&mut self, cx: &mut Context) -> bool {
+        let accepted = self.accepted.take().expect("a snapshot was accepted");
+        let mut state = accepted.state;
+        assert!(state.index >= cx.state.index, "the snapshot is outdated");
         // Replace the contents of the store and the auth store in place, so existing views stay
         // valid.
-        self.state.store.replace(std::mem::take(&mut state.store));
-        std::mem::swap(&mut self.state.store, &mut state.store);
-        self.replace_auth(&mut state);
-        self.state = state;
-        let data_bytes = self.state.store.size_bytes();
-        self.checkpoints
-            .on_installed(snapshot_record(&self.state), data_bytes);
-        if is_stale {
-            self.make_checkpoint_due();
+        cx.state.store.replace(std::mem::take(&mut state.store));
+        std::mem::swap(&mut cx.state.store, &mut state.store);
+        if state.auth.rules() != cx.state.auth.rules() {
+            cx.state.auth.replace(state.auth.export());
+            // The skipped entries may have revoked any token.
+            cx.out.push(Output::Token(TokenChange::AllVoid));
         }
-        // The snapshot will be on disk before this member can become leader and send it.
-        self.consensus
-            .offer_checkpoint(self.checkpoints.record.as_ref());
-        // The pending compactions are logically complete, because their store was replaced.
-        self.reply_to_compactions();
-        self.refresh_alarms();
-        self.announce_peers();
+        std::mem::swap(&mut cx.state.auth, &mut state.auth);
+        cx.state = state;
+        accepted.is_stale
     }
 
-    /// Starts a checkpoint as soon as one more entry is applied. If it fails, the usual schedule
-    /// resumes.
-    pub(super) fn make_checkpoint_due(&mut self) {
-        self.checkpoints.bytes_since = u64::MAX;
-    }
-
-    /// Adopts the snapshot's users and roles in place. If they differ, all tokens are invalidated,
-    /// because the skipped entries may have revoked any of them.
-    fn replace_auth(&mut self, state: &mut State) {
-        if state.auth.rules() != self.state.auth.rules() {
-            self.state.auth.replace(state.auth.export());
-            self.out.push(Output::Token(TokenChange::AllVoid));
-        }
-        std::mem::swap(&mut self.state.auth, &mut state.auth);
-    }
-
-    /// Records each snapshot in the pending outputs, so that the WAL is retained for its receiver.
-    pub(super) fn track_outgoing_snapshots(&mut self) {
-        for output in &self.out {
+    /// Records each snapshot in `outputs`, so that the WAL is retained for its receiver.
+    pub(super) fn track_outgoing(&mut self, outputs: &[Output]) {
+        for output in outputs {
             if let Output::SendSnapshot { to, message } = output {
-                let index = message
-                    .snapshot
-                    .as_ref()
-                    .map_or(0, |snapshot| snapshot.metadata.index);
+                let index = message.snapshot.as_ref().map_or(0, |it| it.metadata.index);
                 let outgoing = OutgoingSnapshot {
                     index: Index(index),
                     finished_at: None,
                 };
-                self.outgoing_snapshots.insert(*to, outgoing);
+                self.outgoing.insert(*to, outgoing);
             }
         }
     }
 
     /// Records the result of a snapshot transfer and reports it to Raft.
-    pub(super) fn on_snapshot_sent(&mut self, to: MemberId, done: bool) {
-        if let Some(outgoing) = self.outgoing_snapshots.get_mut(&to) {
-            outgoing.finished_at = Some(self.now);
-            if !done {
-                self.outgoing_snapshots.remove(&to);
-            }
+    pub(super) fn on_sent(&mut self, cx: &mut Context, to: MemberId, done: bool) {
+        if !done {
+            self.outgoing.remove(&to);
+        } else if let Some(outgoing) = self.outgoing.get_mut(&to) {
+            outgoing.finished_at = Some(cx.now);
         }
-        self.consensus.report_snapshot(to, done);
+        cx.consensus.report_snapshot(to, done);
     }
 
     /// Returns the first index to retain after a checkpoint at `index`, allowing for recent
     /// snapshot transfers.
-    pub(super) fn purge_before(&mut self, index: Index) -> Index {
-        let retention = nanos(WAL_RETENTION_AFTER_SEND);
-        let (now, is_leader) = (self.now, self.consensus.is_leader());
-        self.outgoing_snapshots.retain(|_, outgoing| {
-            is_leader
-                && outgoing
-                    .finished_at
-                    .is_none_or(|done| done.0 + retention > now.0)
-        });
-        let needed = self
-            .outgoing_snapshots
-            .values()
-            .map(|outgoing| outgoing.index);
+    pub(super) fn purge_before(&mut self, cx: &Context, index: Index) -> Index {
+        let is_recent = |finished: Time| cx.now < finished.after(WAL_RETENTION_AFTER_SEND);
+        let is_leader = cx.consensus.is_leader();
+        self.outgoing
+            .retain(|_, it| is_leader && it.finished_at.is_none_or(is_recent));
+        let needed = self.outgoing.values().map(|outgoing| outgoing.index);
         needed.fold(index, Index::min).next()
     }
 }
 
 /// Whether the index, term and membership in `message` match the received snapshot file.
 fn metadata_matches(message: &raftpb::Message, received: &ReceivedSnapshot) -> bool {
-    let Some(snapshot) = &message.snapshot else {
+    let Some(raftpb::Snapshot { metadata, .. }) = &message.snapshot else {
         return false;
     };
-    let SnapshotRecord {
-        index,
-        term,
-        conf_state,
-    } = snapshot_record(&received.state);
-    let metadata = &snapshot.metadata;
-    let sorted = |ids: &[u64]| {
-        let mut ids = ids.to_vec();
-        ids.sort_unstable();
-        ids
-    };
+    let record = snapshot_record(&received.state);
     message.kind() == Ok(raftpb::MessageType::MsgSnap)
-        && (Index(metadata.index), Term(metadata.term)) == (index, term)
-        && sorted(&metadata.conf_state.voters) == conf_state.voters
-        && sorted(&metadata.conf_state.learners) == conf_state.learners
+        && (Index(metadata.index), Term(metadata.term)) == (record.index, record.term)
+        && sorted(&metadata.conf_state.voters) == record.conf_state.voters
+        && sorted(&metadata.conf_state.learners) == record.conf_state.learners
 }

@@ -2,117 +2,112 @@
 //!
 //! [`crate::member::version`] holds the rules.
 
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::membershippb;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::{ETCD_VERSION, Node};
-use crate::apply::ApplyError;
+use quorate_proto::{ETCD_VERSION, membershippb};
+
+use super::context::Context;
+use super::upkeep::PROPOSAL_RETRY;
+use crate::apply::{ApplyError, State};
 use crate::member::version::{MajorMinor, major_minor, next_cluster_version};
-use crate::node::upkeep::PROPOSAL_RETRY;
+use crate::types::{MemberId, Time};
 
 /// How long a new leader waits for all members' versions before it falls back to
 /// `CLUSTER_VERSION_MIN`.
-const PEER_VERSIONS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+const PEER_VERSIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster version to use while some member's version is unknown.
 const CLUSTER_VERSION_MIN: MajorMinor = (3, 0);
 
-impl Node {
+/// The members' server versions, from which the leader derives the cluster version.
+#[derive(Debug)]
+pub(super) struct Versions {
+    /// Each member's version, as reported by the driver. `None` for an unreachable member.
+    members: BTreeMap<MemberId, Option<MajorMinor>>,
+    /// The earliest time for the next proposal.
+    proposal_due: Time,
+}
+
+impl Versions {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self {
+            members: BTreeMap::from([(cx.config.member, major_minor(ETCD_VERSION))]),
+            proposal_due: cx.now,
+        }
+    }
+
+    pub(super) fn on_peer_version(&mut self, member: MemberId, version: Option<&str>) {
+        self.members.insert(member, version.and_then(major_minor));
+    }
+
+    pub(super) fn on_new_leader(&mut self, now: Time) {
+        self.proposal_due = now;
+    }
+
     /// Proposes a new cluster version if one is due, or ends a downgrade once all members run its
     /// target version. Until a downgrade ends, the cluster can neither upgrade nor downgrade
     /// further.
-    pub(super) fn update_cluster_version(&mut self) {
-        if self.now < self.upkeep.version_due || !self.consensus.has_committed_in_term() {
+    pub(super) fn propose_when_due(&mut self, cx: &mut Context, elected_at: Time) {
+        if cx.now < self.proposal_due || !cx.consensus.has_committed_in_term() {
             return;
         }
-        if self.is_downgrade_complete() {
-            self.upkeep.version_due = self.now.after(PROPOSAL_RETRY);
+        let target = downgrade_target(&cx.state);
+        if target.is_some() && self.all(cx).all(|version| version == target) {
+            self.proposal_due = cx.now.after(PROPOSAL_RETRY);
             let end = membershippb::DowngradeInfoSetRequest::default();
-            return self.propose_internal(pb::InternalRaftRequest {
-                downgrade_info_set: Some(end),
-                ..Default::default()
-            });
-        }
-        let Some((major, minor)) = self.desired_cluster_version() else {
-            return;
-        };
-        self.upkeep.version_due = self.now.after(PROPOSAL_RETRY);
-        let ver = format!("{major}.{minor}.0");
-        let set = membershippb::ClusterVersionSetRequest { ver };
-        self.propose_internal(pb::InternalRaftRequest {
-            cluster_version_set: Some(set),
-            ..Default::default()
-        });
-    }
-
-    fn desired_cluster_version(&self) -> Option<MajorMinor> {
-        let current = self.state.cluster_version.as_deref().and_then(major_minor);
-        let lowest = self.lowest_version();
-        match (current, lowest) {
-            (None, Some(lowest)) => Some(lowest),
-            (None, None) => {
-                let has_waited =
-                    self.now.since(self.leadership.elected_at) >= PEER_VERSIONS_TIMEOUT;
-                has_waited.then_some(CLUSTER_VERSION_MIN)
-            }
-            (Some(current), Some(lowest)) => {
-                next_cluster_version(current, lowest, self.state.downgrade.as_ref())
-            }
-            (Some(_), None) => None,
+            cx.propose_internal(|request| request.downgrade_info_set = Some(end));
+        } else if let Some((major, minor)) = self.desired(cx, elected_at) {
+            self.proposal_due = cx.now.after(PROPOSAL_RETRY);
+            let ver = format!("{major}.{minor}.0");
+            let set = membershippb::ClusterVersionSetRequest { ver };
+            cx.propose_internal(|request| request.cluster_version_set = Some(set));
         }
     }
 
-    /// Whether a downgrade is enabled and every member already runs its target version.
-    fn is_downgrade_complete(&self) -> bool {
-        let target = self.state.downgrade.as_ref().filter(|it| it.enabled);
-        let Some(target) = target.and_then(|it| major_minor(&it.target_version)) else {
-            return false;
-        };
-        self.versions().all(|version| version == Some(target))
-    }
-
-    /// Returns the lowest version among the members, or `None` if any version is unknown.
-    fn lowest_version(&self) -> Option<MajorMinor> {
-        let lower = |one: Option<MajorMinor>, other: Option<MajorMinor>| Some(one?.min(other?));
-        self.versions().reduce(lower)?
+    /// Returns the cluster version to propose, or `None` to keep the current one.
+    fn desired(&self, cx: &Context, elected_at: Time) -> Option<MajorMinor> {
+        // `None` sorts first, so the lowest version is unknown if any version is.
+        let lowest = self.all(cx).min().flatten();
+        match cluster_version(&cx.state) {
+            Some(current) => next_cluster_version(current, lowest?, cx.state.downgrade.as_ref()),
+            None => {
+                let has_waited = cx.now.since(elected_at) >= PEER_VERSIONS_TIMEOUT;
+                lowest.or(has_waited.then_some(CLUSTER_VERSION_MIN))
+            }
+        }
     }
 
     /// Returns each member's version, or `None` where it is unknown.
-    fn versions(&self) -> impl Iterator<Item = Option<MajorMinor>> + '_ {
-        let members = self.state.membership.members();
-        members.map(|member| *self.member_versions.get(&member.id.0)?)
+    fn all(&self, cx: &Context) -> impl Iterator<Item = Option<MajorMinor>> {
+        let members = cx.state.membership.members();
+        members.map(|member| *self.members.get(&member.id)?)
     }
+}
 
-    /// Whether the cluster version equals the downgrade target and this member has checkpointed
-    /// that change.
-    pub(super) fn is_ready_for_downgrade(&self) -> bool {
-        let target = self.state.downgrade.as_ref().filter(|it| it.enabled);
-        let Some(target) = target.and_then(|it| major_minor(&it.target_version)) else {
-            return false;
-        };
-        let checkpoints = &self.checkpoints;
-        let current = self.state.cluster_version.as_deref().and_then(major_minor);
-        current == Some(target)
-            && checkpoints
-                .downgrade_index
-                .is_none_or(|at| at <= checkpoints.last)
-    }
+pub(super) fn cluster_version(state: &State) -> Option<MajorMinor> {
+    state.cluster_version.as_deref().and_then(major_minor)
+}
 
-    /// Validates a new cluster version before it is applied. A lower version triggers a checkpoint,
-    /// so that an older binary finds no data from the newer version at the next start.
-    pub(super) fn on_cluster_version(&mut self, version: &str) -> Result<(), ApplyError> {
-        let current = self.state.cluster_version.as_deref().and_then(major_minor);
-        let next = major_minor(version);
-        if next > major_minor(ETCD_VERSION) {
-            return Err(ApplyError {
-                index: self.state.index.0,
-                reason: format!(
-                    "invalid downgrade; server version {ETCD_VERSION} is lower than determined cluster version {version}"
-                ),
-            });
-        }
-        if next < current {
-            self.checkpoints.downgrade_index = Some(self.state.index);
-        }
-        Ok(())
+/// Returns the target version of the downgrade in progress.
+fn downgrade_target(state: &State) -> Option<MajorMinor> {
+    let downgrade = state.downgrade.as_ref().filter(|it| it.enabled)?;
+    major_minor(&downgrade.target_version)
+}
+
+/// Whether a downgrade is in progress and the cluster version equals its target.
+pub(super) fn is_at_downgrade_target(state: &State) -> bool {
+    downgrade_target(state).is_some_and(|target| cluster_version(state) == Some(target))
+}
+
+/// Checks that this binary supports a cluster version that is about to be applied.
+pub(super) fn check_supported(state: &State, version: &str) -> Result<(), ApplyError> {
+    if major_minor(version) > major_minor(ETCD_VERSION) {
+        return Err(ApplyError {
+            index: state.index.0,
+            reason: format!(
+                "invalid downgrade; server version {ETCD_VERSION} is lower than determined cluster version {version}"
+            ),
+        });
     }
+    Ok(())
 }

@@ -1,0 +1,199 @@
+//! The durability rule: a message is sent only after the state that it depends on is in the WAL.
+//!
+//! raft-rs produces numbered `Ready` batches. Each batch that changes the log or the vote becomes a
+//! [`Write`]. The messages of a batch are held until the latest write at that time is durable, even
+//! if the batch wrote nothing itself.
+//!
+//! ```text
+//!   Ready 7 --- Write 4 --.                  Written(4)
+//!   Ready 8 (no write) ---+-- held [7:4, 8:4] ------> on_persist_ready(8), send 7 and 8
+//! ```
+
+use std::collections::VecDeque;
+
+use quorate_proto::raftpb;
+use raft::Ready;
+use raft::eraftpb::{Message, MessageType};
+
+use super::{Consensus, convert, send};
+use crate::boundary::{Output, SnapshotRecord, Write};
+use crate::museum::failpoint;
+use crate::types::{Index, WriteNumber};
+
+/// The WAL writes in flight, and the messages that wait for them.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    /// The last write emitted to the driver.
+    last: WriteNumber,
+    /// The last write known to be durable.
+    last_durable: WriteNumber,
+    held: VecDeque<HeldReady>,
+    /// A hard state that is not yet in the WAL. If only its commit index changed, it waits for the
+    /// next write.
+    unwritten_hard_state: Option<raftpb::HardState>,
+}
+
+/// A `Ready` whose messages are held until `write` is durable.
+#[derive(Debug)]
+struct HeldReady {
+    number: u64,
+    write: WriteNumber,
+    messages: Vec<Message>,
+}
+
+impl Writes {
+    /// Returns an empty write with the next number. Every write is synced.
+    fn begin(&mut self) -> Write {
+        self.last = WriteNumber(self.last.0 + 1);
+        Write {
+            number: self.last,
+            must_sync: true,
+            ..Write::default()
+        }
+    }
+
+    fn are_durable(&self) -> bool {
+        self.last_durable == self.last
+    }
+
+    pub(super) fn check(&self) {
+        assert!(self.last_durable <= self.last, "written_not_beyond_emitted");
+        assert!(
+            self.held.iter().all(|held| held.write > self.last_durable),
+            "nothing_waits_for_a_write_that_is_durable"
+        );
+    }
+}
+
+impl Consensus {
+    /// Emits the WAL write for a `Ready` and holds the messages that depend on it.
+    pub(super) fn persist_ready(&mut self, mut ready: Ready, out: &mut Vec<Output>) {
+        failpoint!(hook consensus::apply_changes_at_append(&mut self.raw, ready.entries()));
+        self.emit_write(&ready, out);
+        let dependent = self.send_independent_messages(&mut ready, out);
+        self.raw.mut_store().append(ready.take_entries());
+        let number = ready.number();
+        self.raw.advance_append_async(ready);
+        self.send_when_durable(number, dependent, out);
+    }
+
+    /// Emits one write with the snapshot, entries, term and vote of a `Ready`, if it has any.
+    fn emit_write(&mut self, ready: &Ready, out: &mut Vec<Output>) {
+        let snapshot = (!ready.snapshot().is_empty()).then(|| self.restart_log(ready));
+        if let Some(hard_state) = ready.hs() {
+            self.raw.mut_store().set_hard_state(hard_state.clone());
+            self.writes.unwritten_hard_state = Some(convert::hard_state_out(hard_state));
+        }
+        if !ready.must_sync() {
+            return;
+        }
+        failpoint!(VoteUnsynced if ready.entries().is_empty() && snapshot.is_none() => return);
+        let mut write = self.writes.begin();
+        write.entries = ready.entries().iter().map(convert::entry_out).collect();
+        write.hard_state = self.writes.unwritten_hard_state.take();
+        if let Some(snapshot) = snapshot {
+            self.begin_restore(snapshot, &mut write);
+        }
+        out.push(Output::Write(write));
+    }
+
+    /// Sends the messages of a `Ready` that do not depend on the WAL, and returns the others.
+    fn send_independent_messages(&self, ready: &mut Ready, out: &mut Vec<Output>) -> Vec<Message> {
+        let mut dependent = Vec::new();
+        for message in ready.take_persisted_messages() {
+            // Only a leader sends snapshots, and this member is no longer the leader.
+            if message.get_msg_type() == MessageType::MsgSnapshot {
+                continue;
+            }
+            let must_wait = !is_independent_of_wal(message.get_msg_type());
+            failpoint!(AnswerBeforeSync if must_wait && ready.entries().is_empty()
+                && !self.writes.are_durable() => let must_wait = false);
+            if must_wait {
+                dependent.push(message);
+            } else {
+                send(message, out);
+            }
+        }
+        dependent
+    }
+
+    /// Holds the messages of `Ready` number `number` until every write so far is durable.
+    fn send_when_durable(&mut self, number: u64, messages: Vec<Message>, out: &mut Vec<Output>) {
+        let must_wait = !self.writes.are_durable();
+        failpoint!(SingleVoterCommitsUnsynced if must_wait && self.is_single_voter()
+            => let must_wait = false);
+        if must_wait {
+            self.writes.held.push_back(HeldReady {
+                number,
+                write: self.writes.last,
+                messages,
+            });
+        } else {
+            self.mark_persisted(number);
+            messages.into_iter().for_each(|message| send(message, out));
+        }
+    }
+
+    /// Marks all writes up to `number` as durable and sends the messages that were held for them.
+    pub(crate) fn on_written(&mut self, number: WriteNumber, out: &mut Vec<Output>) {
+        let writes = &mut self.writes;
+        assert!(number <= writes.last, "{number:?} was never emitted");
+        writes.last_durable = writes.last_durable.max(number);
+        let count = writes.held.partition_point(|held| held.write <= number);
+        let released: Vec<_> = writes.held.drain(..count).collect();
+        let Some(last) = released.last() else { return };
+        self.mark_persisted(last.number);
+        self.finish_restore(number);
+        self.reseed();
+        for message in released.into_iter().flat_map(|held| held.messages) {
+            send(message, out);
+        }
+    }
+
+    /// Tells raft-rs that every `Ready` up to number `ready` is durable.
+    fn mark_persisted(&mut self, ready: u64) {
+        if !self.is_removed_leader() {
+            self.raw.on_persist_ready(ready);
+        }
+    }
+
+    /// Emits the WAL write for the bootstrap entries, which are already in the in-memory log.
+    pub(crate) fn write_bootstrap(
+        &mut self,
+        entries: Vec<raftpb::Entry>,
+        hard_state: raftpb::HardState,
+        out: &mut Vec<Output>,
+    ) {
+        let mut write = self.writes.begin();
+        write.entries = entries;
+        write.hard_state = Some(hard_state);
+        out.push(Output::Write(write));
+    }
+
+    /// Emits a checkpoint's snapshot record, with a hard state that makes it valid (commit >= its
+    /// index). Entries before `purge_before` may be purged once the write is durable.
+    pub(crate) fn write_snapshot_record(
+        &mut self,
+        record: SnapshotRecord,
+        purge_before: Index,
+        out: &mut Vec<Output>,
+    ) {
+        self.writes.unwritten_hard_state = None;
+        self.retained_from = self.retained_from.max(purge_before);
+        let mut write = self.writes.begin();
+        write.hard_state = Some(convert::hard_state_out(&self.raw.raft.hard_state()));
+        write.snapshot = Some(record);
+        write.purge_before = Some(self.retained_from);
+        out.push(Output::Write(write));
+    }
+}
+
+/// Whether a follower may send such a message before its WAL is synced. These messages make no
+/// claim about term, vote or log that a crash could invalidate. etcd also sends them immediately.
+fn is_independent_of_wal(kind: MessageType) -> bool {
+    use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex, MsgReadIndexResp};
+    matches!(
+        kind,
+        MsgHeartbeatResponse | MsgReadIndex | MsgReadIndexResp | MsgPropose
+    )
+}

@@ -1,0 +1,138 @@
+//! Bug injection for bugs that would be inside raft-rs, emulated by altering its inputs and state.
+
+use quorate_proto::raftpb;
+use raft::eraftpb::{self, MessageType};
+use raft::{RawNode, ReadOnlyOption, ReadState, StateRole};
+
+use super::{Bug, planted, strikes};
+use crate::consensus::log::Log;
+use crate::consensus::{conf_change_payload, convert, is_conf_change};
+
+type Raft = raft::Raft<Log>;
+
+/// Applies the injected bug, if any, to an incoming message.
+pub(crate) fn on_message(raft: &mut Raft, message: eraftpb::Message) -> eraftpb::Message {
+    match message.get_msg_type() {
+        MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
+            return vote_by_length(raft, message);
+        }
+        MessageType::MsgReadIndex => read_by_lease(raft),
+        MessageType::MsgPropose => allow_overlapping_change(raft, &message.entries),
+        _ => {}
+    }
+    message
+}
+
+/// Rewrites a vote request so that raft-rs decides as if it compared log lengths before terms.
+fn vote_by_length(raft: &Raft, mut message: eraftpb::Message) -> eraftpb::Message {
+    let log = &raft.raft_log;
+    let (own, own_term) = (log.last_index(), log.last_term());
+    let is_up_to_date = (message.log_term, message.index) >= (own_term, own);
+    let is_long_enough = (message.index, message.log_term) >= (own, own_term);
+    if is_long_enough != is_up_to_date && strikes(Bug::VoteByLengthFirst) {
+        message.log_term = if is_long_enough { own_term + 1 } else { 0 };
+    }
+    message
+}
+
+/// Switches the leader to lease-based reads, which skip the quorum round, if that bug is
+/// injected.
+fn read_by_lease(raft: &mut Raft) {
+    let needs_quorum = raft.state == StateRole::Leader && !raft.prs().is_singleton();
+    raft.read_only.option = match needs_quorum && strikes(Bug::ReadByLease) {
+        true => ReadOnlyOption::LeaseBased,
+        false => ReadOnlyOption::Safe,
+    };
+}
+
+/// Makes the leader accept a conf change while another is pending, if that bug is injected.
+pub(crate) fn allow_overlapping_change(raft: &mut Raft, proposed: &[eraftpb::Entry]) {
+    let is_second = raft.state == StateRole::Leader
+        && raft.has_pending_conf()
+        && proposed.iter().any(is_conf_change);
+    if is_second && strikes(Bug::ChangeBeforeCommit) {
+        raft.pending_conf_index = 0;
+    }
+}
+
+/// Injects the stale read bugs: the leader either relies on its lease, or returns a read index
+/// before its first commit.
+pub(crate) fn skip_read_confirmation(raft: &mut Raft, context: &[u8]) {
+    read_by_lease(raft);
+    let is_new = raft.state == StateRole::Leader && !raft.commit_to_current_term();
+    if is_new && strikes(Bug::ReadBeforeFirstCommit) {
+        let index = raft.raft_log.committed;
+        raft.read_states.push(ReadState {
+            index,
+            request_ctx: context.to_vec(),
+        });
+    }
+}
+
+/// Makes the leader commit entries that are not safely replicated, if such a bug is injected.
+pub(crate) fn commit_early(raft: &mut Raft) {
+    if raft.state != StateRole::Leader || raft.prs().get(raft.id).is_none() {
+        return;
+    }
+    let bugs = [
+        Bug::EarlierTermsCommitted,
+        Bug::CommitIndexUnsorted,
+        Bug::NewVoterNotCounted,
+    ];
+    let Some(bug) = bugs.into_iter().find(|bug| planted(*bug)) else {
+        return;
+    };
+    let mut matched = matched_by_id(raft);
+    let bad_commit = match bug {
+        Bug::EarlierTermsCommitted => raft.mut_prs().maximal_committed_index().0,
+        Bug::CommitIndexUnsorted => matched[matched.len() / 2],
+        _ => {
+            if matched.len() > 1 {
+                matched.pop();
+            }
+            matched.sort_unstable();
+            matched[(matched.len() - 1) / 2]
+        }
+    };
+    let is_own = raft.raft_log.term(bad_commit) == Ok(raft.term);
+    let is_committable = is_own || bug == Bug::EarlierTermsCommitted;
+    if bad_commit > raft.raft_log.committed && is_committable && strikes(bug) {
+        raft.raft_log.commit_to(bad_commit);
+    }
+}
+
+/// Returns each voter's match index, ordered by member ID.
+fn matched_by_id(raft: &Raft) -> Vec<u64> {
+    let prs = raft.prs();
+    let mut voters: Vec<_> = prs.conf().voters().ids().iter().collect();
+    voters.sort_unstable();
+    let matched = voters
+        .iter()
+        .map(|id| prs.get(*id).map_or(0, |it| it.matched));
+    matched.collect()
+}
+
+/// Applies conf changes as soon as they are appended, if that bug is injected.
+pub(crate) fn apply_changes_at_append(raw: &mut RawNode<Log>, entries: &[eraftpb::Entry]) {
+    let is_change =
+        |entry: &&eraftpb::Entry| is_conf_change(entry) && strikes(Bug::ConfigurationAtAppend);
+    for entry in entries.iter().filter(is_change) {
+        let change: Option<raftpb::ConfChange> =
+            quorate_proto::decode(conf_change_payload(entry)).ok();
+        let change = change.and_then(|change| convert::conf_change_in(&change).ok()?);
+        if let Some(Ok(state)) = change.map(|change| raw.apply_conf_change(&change)) {
+            raw.mut_store().set_conf_state(state);
+        }
+    }
+}
+
+/// Returns the checkpoint with the current membership in place of its own, if that bug is injected.
+pub(crate) fn with_live_members(
+    checkpoint: &Option<eraftpb::Snapshot>,
+    members: &eraftpb::ConfState,
+) -> Option<raft::Result<eraftpb::Snapshot>> {
+    let mut checkpoint = checkpoint.clone()?;
+    let differs = checkpoint.get_metadata().get_conf_state() != members;
+    checkpoint.mut_metadata().set_conf_state(members.clone());
+    (differs && strikes(Bug::SnapshotWithLiveMembers)).then_some(Ok(checkpoint))
+}

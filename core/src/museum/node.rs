@@ -1,0 +1,25 @@
+//! Injected bugs in the node's recovery and reads.
+
+use super::{Bug, strikes};
+use crate::node::LogContents;
+use crate::node::reads::ReadRound;
+use crate::types::{Term, Time};
+
+/// Drops the recovered term and vote, if that bug is injected.
+pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
+    if log.hard_state.term != 0 && strikes(Bug::VoteForgotten) {
+        (log.hard_state.term, log.hard_state.vote) = (0, 0);
+    }
+    log
+}
+
+/// Retries the newest ReadIndex round and returns its old context, if that bug is injected.
+pub(crate) fn retry_with_old_context(
+    newest: Option<&mut ReadRound>,
+    now: Time,
+    term: Term,
+) -> Option<[u8; 8]> {
+    let round = newest.filter(|_| strikes(Bug::ReadContextUsedAgain))?;
+    (round.started_at, round.term) = (now, term);
+    Some(round.context)
+}

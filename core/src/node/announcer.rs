@@ -1,0 +1,70 @@
+//! Reports changes of the applied state to the driver.
+
+use std::sync::Arc;
+
+use quorate_proto::etcdserverpb as pb;
+
+use super::context::Context;
+use crate::apply::State;
+use crate::boundary::Output;
+use crate::types::{MemberId, Revision};
+
+/// The parts of the applied state that the driver last saw.
+#[derive(Debug)]
+pub(super) struct Announcer {
+    /// The (revision, compact revision) at the last [`Output::StoreAdvanced`].
+    revisions: (Revision, Revision),
+    lists: Lists,
+}
+
+/// The lists in a [`Status`](super::Status), cached and rebuilt on each change.
+#[derive(Debug, Default)]
+pub(super) struct Lists {
+    pub(super) members: Arc<Vec<pb::Member>>,
+    pub(super) removed: Arc<Vec<MemberId>>,
+    pub(super) alarms: Arc<Vec<pb::AlarmMember>>,
+}
+
+impl Announcer {
+    /// Creates the announcer and announces the initial peers.
+    pub(super) fn new(cx: &mut Context) -> Self {
+        let mut announcer = Self {
+            revisions: revisions(&cx.state),
+            lists: Lists::default(),
+        };
+        announcer.on_alarms_changed(cx);
+        announcer.on_members_changed(cx);
+        announcer
+    }
+
+    pub(super) fn lists(&self) -> &Lists {
+        &self.lists
+    }
+
+    pub(super) fn on_members_changed(&mut self, cx: &mut Context) {
+        let membership = &cx.state.membership;
+        self.lists.members = Arc::new(membership.to_proto());
+        self.lists.removed = Arc::new(membership.removed().collect());
+        let peers = membership.peers_of(cx.config.member);
+        cx.out.push(Output::Peers(peers));
+    }
+
+    pub(super) fn on_alarms_changed(&mut self, cx: &Context) {
+        let alarms = cx.state.alarms.iter();
+        let alarms = alarms.map(|&(member_id, alarm)| pb::AlarmMember { member_id, alarm });
+        self.lists.alarms = Arc::new(alarms.collect());
+    }
+
+    /// Wakes the watches if the store has advanced since the last call.
+    pub(super) fn announce_store(&mut self, cx: &mut Context) {
+        let current = revisions(&cx.state);
+        if current != self.revisions {
+            self.revisions = current;
+            cx.out.push(Output::StoreAdvanced);
+        }
+    }
+}
+
+fn revisions(state: &State) -> (Revision, Revision) {
+    (state.store.revision(), state.store.compact_revision())
+}

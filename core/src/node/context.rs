@@ -1,0 +1,113 @@
+//! The resources that all of a node's components work with.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+
+use super::lifecycle::Lifecycle;
+use super::measure::NodeMetrics;
+use super::proposals::Proposals;
+use super::reads::Reads;
+use super::recover::Recovered;
+use crate::apply::State;
+use crate::boundary::{Config, Output, RequestIds, Response};
+use crate::consensus::{Consensus, Proposal};
+use crate::error::RequestError;
+use crate::types::{Index, MemberId, Ticket, Time};
+
+/// Raft, the replicated state and the queues that lead into and out of them. The node passes this
+/// to each component that it calls.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) config: Config,
+    /// The time of the latest input. Never decreases.
+    pub(super) now: Time,
+    pub(super) consensus: Consensus,
+    /// The replicated state, built by applying the log.
+    pub(super) state: State,
+    /// The last index that was already in the log at startup.
+    pub(super) recovered_last: Index,
+    pub(super) proposals: Proposals,
+    pub(super) reads: Reads,
+    /// The ID generator for internal proposals and ReadIndex contexts.
+    pub(super) ids: RequestIds,
+    pub(super) lifecycle: Lifecycle,
+    pub(super) metrics: NodeMetrics,
+    /// The outputs that the next `flush` will return.
+    pub(super) out: Vec<Output>,
+}
+
+impl Context {
+    /// Starts Raft from the recovered log. For a new cluster, also emits the bootstrap write.
+    pub(super) fn new(config: Config, recovered: Recovered, now: Time) -> Self {
+        let Recovered { log, state, .. } = recovered;
+        // Use the last index, because the commit index on disk can lag behind the committed
+        // entries.
+        let recovered_last = log.last_index();
+        let bootstrap = recovered
+            .is_bootstrap
+            .then(|| (log.entries.clone(), log.hard_state));
+        let mut consensus = Consensus::new(&config, log, &state.membership.conf_state());
+        let mut out = Vec::new();
+        if let Some((entries, hard_state)) = bootstrap {
+            consensus.write_bootstrap(entries, hard_state, &mut out);
+        }
+        let mut lifecycle = Lifecycle::default();
+        if state.membership.is_removed(config.member) {
+            lifecycle.on_removed(now);
+        }
+        Self {
+            ids: config.request_ids.clone(),
+            config,
+            now,
+            consensus,
+            state,
+            recovered_last,
+            proposals: Proposals::default(),
+            reads: Reads::default(),
+            lifecycle,
+            metrics: NodeMetrics::default(),
+            out,
+        }
+    }
+
+    pub(super) fn reply(&mut self, ticket: Ticket, result: Result<Response, RequestError>) {
+        self.out.push(Output::Reply { ticket, result });
+    }
+
+    /// Whether to accept a Raft message. Its `from` field must match the `sender` that the
+    /// transport identified, and that member must not have been removed.
+    pub(super) fn is_valid_sender(&self, sender: MemberId, from: u64) -> bool {
+        from == sender.0 && !self.state.membership.is_removed(sender)
+    }
+
+    /// Whether an internal proposal can succeed: this member is not removed, a leader is known, and
+    /// no transfer is in progress.
+    pub(super) fn can_propose_internal(&self) -> bool {
+        !self.lifecycle.is_removed()
+            && self.consensus.leader().is_some()
+            && !self.consensus.is_transferring()
+    }
+
+    /// Queues a proposal that originates from this node rather than from a client. `fill` sets the
+    /// operation.
+    pub(super) fn propose_internal(&mut self, fill: impl FnOnce(&mut pb::InternalRaftRequest)) {
+        let id = self.ids.take();
+        let mut request = pb::InternalRaftRequest::default();
+        fill(&mut request);
+        let ends_lease = request.lease_revoke.is_some();
+        request.header = Some(self.state.auth.internal_request_header(id, ends_lease));
+        let proposal = Proposal::Request(Bytes::from(request.encode_to_vec()));
+        self.proposals.queue(Ticket(id), proposal);
+    }
+
+    /// Proposes an alarm for `member`. ID zero means the whole cluster.
+    pub(super) fn raise_alarm(&mut self, member: MemberId, kind: pb::AlarmType) {
+        let alarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Activate as i32,
+            member_id: member.0,
+            alarm: kind as i32,
+        };
+        self.propose_internal(|request| request.alarm = Some(alarm));
+    }
+}

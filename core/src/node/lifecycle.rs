@@ -1,0 +1,54 @@
+//! Shutdown of a node, after its removal from the cluster or a fatal error.
+
+use std::time::Duration;
+
+use crate::boundary::Output;
+use crate::types::Time;
+
+/// How long a removed member keeps running so that its peers learn that the removal is committed,
+/// as in etcd.
+const EXIT_DELAY: Duration = Duration::from_secs(1);
+/// The stop reason of a removed member, in etcd's wording. Any other stop reason indicates a
+/// failure.
+pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+
+/// Whether the node is running, about to exit or stopped.
+#[derive(Debug, Default)]
+pub(super) struct Lifecycle {
+    /// When this member will exit, if it was removed.
+    exit_at: Option<Time>,
+    is_stopped: bool,
+}
+
+impl Lifecycle {
+    /// Whether this member was removed. Until it exits, it rejects clients but still exchanges Raft
+    /// messages.
+    pub(super) fn is_removed(&self) -> bool {
+        self.exit_at.is_some()
+    }
+
+    /// Whether the node has stopped for good and ignores all input.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.exit_at.unwrap_or(Time::NEVER)
+    }
+
+    pub(super) fn on_removed(&mut self, now: Time) {
+        self.exit_at.get_or_insert(now.after(EXIT_DELAY));
+    }
+
+    /// Stops a removed member once its exit delay has passed.
+    pub(super) fn exit_when_due(&mut self, now: Time, out: &mut Vec<Output>) {
+        if !self.is_stopped && self.exit_at.is_some_and(|end| end <= now) {
+            self.stop(REMOVED.to_owned(), out);
+        }
+    }
+
+    pub(super) fn stop(&mut self, reason: String, out: &mut Vec<Output>) {
+        self.is_stopped = true;
+        out.push(Output::Stop(reason));
+    }
+}

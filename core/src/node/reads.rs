@@ -1,0 +1,255 @@
+//! The queue of linearizable reads, which are batched into ReadIndex rounds.
+//!
+//! Every read is released or expired exactly once.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::nanos;
+use crate::boundary::RequestIds;
+use crate::consensus::Consensus;
+use crate::museum::failpoint;
+use crate::types::{Index, Term, Ticket, Time};
+
+/// The timeout after which a ReadIndex round is retried, as in etcd.
+const ROUND_RETRY: Duration = Duration::from_millis(500);
+
+/// The operation to resume once ReadIndex has completed and this member has caught up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadPurpose {
+    /// A client's linearizable read.
+    Read,
+    /// A lease renewal.
+    Renewal,
+    /// The leader's full corruption check.
+    CorruptionCheck,
+    /// A lease query or learner promotion.
+    Query,
+}
+
+/// An operation that waits for ReadIndex to complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PendingRead {
+    pub(super) ticket: Ticket,
+    pub(super) purpose: ReadPurpose,
+    arrived_at: Time,
+}
+
+/// The maximum number of unconfirmed ReadIndex rounds. Beyond this, the oldest round is abandoned
+/// and its reads move to the next one.
+const ROUNDS_MAX: usize = 32;
+
+/// One ReadIndex request with a unique context. It holds the reads that arrived since the previous
+/// round started.
+#[derive(Debug)]
+pub(crate) struct ReadRound {
+    pub(crate) context: [u8; 8],
+    pub(crate) started_at: Time,
+    /// The term in which the round started. A round from an earlier term will get no response.
+    pub(crate) term: Term,
+    reads: Vec<PendingRead>,
+}
+
+/// Batches linearizable reads into ReadIndex rounds.
+///
+/// A read that arrives during a round waits for the next one, because a round that started earlier
+/// does not prove that the read is current. An unconfirmed round is followed by a retry, but a late
+/// response to it still counts, so reads succeed on high-latency links.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    arrived: Vec<PendingRead>,
+    /// The unconfirmed rounds, oldest first.
+    rounds: VecDeque<ReadRound>,
+    /// Confirmed reads, grouped by the index that must be applied before they run.
+    confirmed: Vec<(Index, Vec<PendingRead>)>,
+}
+
+impl Reads {
+    pub(super) fn enqueue(&mut self, arrived_at: Time, ticket: Ticket, purpose: ReadPurpose) {
+        self.arrived.push(PendingRead {
+            ticket,
+            purpose,
+            arrived_at,
+        });
+    }
+
+    /// Queues a query that skips ReadIndex and waits only until `committed` is applied.
+    pub(super) fn await_applied(&mut self, arrived_at: Time, ticket: Ticket, committed: Index) {
+        let read = PendingRead {
+            ticket,
+            purpose: ReadPurpose::Query,
+            arrived_at,
+        };
+        self.confirmed.push((committed, vec![read]));
+    }
+
+    pub(super) fn open_count(&self) -> usize {
+        let in_rounds = self.rounds.iter().map(|round| round.reads.len());
+        let confirmed = self.confirmed.iter().map(|(_, reads)| reads.len());
+        self.arrived.len() + in_rounds.sum::<usize>() + confirmed.sum::<usize>()
+    }
+
+    /// Starts one ReadIndex round for all waiting reads, if one is due.
+    pub(super) fn begin_when_due(
+        &mut self,
+        now: Time,
+        consensus: &mut Consensus,
+        ids: &mut RequestIds,
+    ) {
+        let retry_cutoff = now.0.checked_sub(nanos(ROUND_RETRY)).map(Time);
+        let term = consensus.term();
+        if self.may_begin(retry_cutoff, term) && consensus.can_confirm_reads() {
+            consensus.read_index(self.begin(now, term, ids).to_vec());
+        }
+    }
+
+    /// Returns the time at which the newest unconfirmed round is retried.
+    pub(super) fn deadline(&self, consensus: &Consensus) -> Time {
+        match self.rounds.back() {
+            Some(newest) if consensus.can_confirm_reads() => newest.started_at.after(ROUND_RETRY),
+            _ => Time::NEVER,
+        }
+    }
+
+    /// Whether to start a round: either reads are waiting and no round is active, or the newest
+    /// round started at or before `retry_cutoff` or in another term.
+    fn may_begin(&self, retry_cutoff: Option<Time>, term: Term) -> bool {
+        match self.rounds.back() {
+            None => !self.arrived.is_empty(),
+            Some(newest) => {
+                newest.term != term || retry_cutoff.is_some_and(|last| newest.started_at <= last)
+            }
+        }
+    }
+
+    /// Starts a round for all waiting reads, and returns its context, which is never reused.
+    fn begin(&mut self, now: Time, term: Term, ids: &mut RequestIds) -> [u8; 8] {
+        failpoint!(return hook node::retry_with_old_context(self.rounds.back_mut(), now, term));
+        let context = ids.take().to_be_bytes();
+        self.rounds.push_back(ReadRound {
+            context,
+            started_at: now,
+            term,
+            reads: std::mem::take(&mut self.arrived),
+        });
+        if self.rounds.len() > ROUNDS_MAX {
+            let oldest = self.rounds.pop_front().expect("a round was just added");
+            self.rounds[0].reads.splice(0..0, oldest.reads);
+        }
+        context
+    }
+
+    /// Confirms the round with this `context` and all earlier rounds. Ignores a round that was
+    /// abandoned or is already confirmed.
+    pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
+        if let Some(position) = self.rounds.iter().position(|it| it.context == context) {
+            let rounds = self.rounds.drain(..=position);
+            let reads = rounds.flat_map(|round| round.reads).collect();
+            self.confirmed.push((index, reads));
+        }
+    }
+
+    /// Removes and returns the confirmed reads whose read index is at most `applied`.
+    pub(super) fn release(&mut self, applied: Index) -> Vec<PendingRead> {
+        let released = self
+            .confirmed
+            .extract_if(.., |(index, _)| *index <= applied);
+        released.flat_map(|(_, reads)| reads).collect()
+    }
+
+    /// Removes reads whose requests have already received a reply.
+    pub(super) fn remove(&mut self, tickets: &BTreeSet<Ticket>) {
+        if !tickets.is_empty() {
+            self.extract(|read| tickets.contains(&read.ticket));
+        }
+    }
+
+    /// Removes and returns the reads that arrived at or before `cutoff`.
+    pub(super) fn expire(&mut self, cutoff: Time) -> Vec<PendingRead> {
+        let in_rounds = self.rounds.iter().flat_map(|round| &round.reads);
+        let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);
+        let mut all = self.arrived.iter().chain(in_rounds).chain(confirmed);
+        if all.all(|read| read.arrived_at > cutoff) {
+            return Vec::new();
+        }
+        self.extract(|read| read.arrived_at <= cutoff)
+    }
+
+    /// Removes and returns the matching reads. Drops all rounds if none has a read left, so that
+    /// they are not retried.
+    fn extract(&mut self, matches: impl Fn(&PendingRead) -> bool) -> Vec<PendingRead> {
+        let in_rounds = self.rounds.iter_mut().map(|round| &mut round.reads);
+        let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
+        let mut extracted = Vec::new();
+        for reads in [&mut self.arrived]
+            .into_iter()
+            .chain(in_rounds)
+            .chain(confirmed)
+        {
+            extracted.extend(reads.extract_if(.., |read| matches(read)));
+        }
+        if self.rounds.iter().all(|round| round.reads.is_empty()) {
+            self.rounds.clear();
+        }
+        extracted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::MemberId;
+
+    fn fixture() -> (Reads, RequestIds) {
+        (Reads::default(), RequestIds::new(MemberId(1), 0, 0, 1))
+    }
+
+    fn released(reads: &mut Reads, applied: Index) -> Vec<Ticket> {
+        let released = reads.release(applied).into_iter();
+        released.map(|read| read.ticket).collect()
+    }
+
+    #[test]
+    fn read_never_joins_a_round_that_started_before_it() {
+        let (mut reads, mut ids) = fixture();
+        reads.enqueue(Time(1), Ticket(1), ReadPurpose::Read);
+        let first = reads.begin(Time(1), Term(1), &mut ids);
+        reads.enqueue(Time(2), Ticket(2), ReadPurpose::Read);
+        assert!(!reads.may_begin(None, Term(1)));
+        reads.confirm(&first, Index(5));
+        assert_eq!(released(&mut reads, Index(4)), []);
+        assert_eq!(released(&mut reads, Index(5)), [Ticket(1)]);
+        assert!(reads.may_begin(None, Term(1)));
+    }
+
+    #[test]
+    fn late_confirmation_releases_reads_that_preceded_its_round() {
+        let (mut reads, mut ids) = fixture();
+        let [first, second, third] = [1, 2, 3].map(|time| {
+            reads.enqueue(Time(time), Ticket(time), ReadPurpose::Read);
+            let newest_is_old = reads.may_begin(Some(Time(time - 1)), Term(1));
+            assert!(newest_is_old);
+            reads.begin(Time(time), Term(1), &mut ids)
+        });
+        reads.confirm(&first, Index(1));
+        assert_eq!(released(&mut reads, Index(9)), [Ticket(1)]);
+        reads.confirm(&third, Index(3));
+        assert_eq!(released(&mut reads, Index(9)), [Ticket(2), Ticket(3)]);
+        reads.confirm(&second, Index(2));
+        assert_eq!(released(&mut reads, Index(9)), []);
+        assert_eq!(reads.open_count(), 0);
+    }
+
+    #[test]
+    fn unconfirmed_rounds_are_bounded() {
+        let (mut reads, mut ids) = fixture();
+        reads.enqueue(Time(0), Ticket(1), ReadPurpose::Read);
+        let begin = |round| reads.begin(Time(round), Term(1), &mut ids);
+        let contexts: Vec<_> = (0..100).map(begin).collect();
+        assert_eq!(reads.rounds.len(), ROUNDS_MAX);
+        reads.confirm(&contexts[0], Index(1));
+        assert_eq!(released(&mut reads, Index(9)), []);
+        reads.confirm(&contexts[99], Index(1));
+        assert_eq!(released(&mut reads, Index(9)), [Ticket(1)]);
+    }
+}
