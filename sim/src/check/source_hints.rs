@@ -8,13 +8,13 @@ const SOURCE_PATHS: &[(&str, &[&str])] = &[
     (
         "raft.confirmed",
         &[
-            "core/src/node/waiting.rs",
+            "core/src/node/reads.rs",
             "core/src/consensus/read_contexts.rs",
         ],
     ),
     (
         "raft.promise",
-        &["core/src/consensus/mod.rs", "core/src/replica"],
+        &["core/src/consensus/durability.rs", "core/src/replica"],
     ),
     (
         "raft.purge-order",
@@ -41,11 +41,11 @@ const SOURCE_PATHS: &[(&str, &[&str])] = &[
     ("state.", &["core/src/apply", "core/src/mvcc"]),
     (
         "linearizable.write",
-        &["core/src/apply", "core/src/node/waiting.rs"],
+        &["core/src/apply", "core/src/node/proposals.rs"],
     ),
     (
         "linearizable.",
-        &["core/src/node/waiting.rs", "core/src/mvcc/range.rs"],
+        &["core/src/node/reads.rs", "core/src/mvcc/range.rs"],
     ),
     (
         "serializable.",
@@ -53,7 +53,7 @@ const SOURCE_PATHS: &[(&str, &[&str])] = &[
     ),
     ("watch.", &["core/src/watch"]),
     ("lease.keys", &["core/src/apply", "core/src/lease"]),
-    ("lease.", &["core/src/lease", "core/src/node/renewals.rs"]),
+    ("lease.", &["core/src/lease", "core/src/node/leases.rs"]),
     ("lock.", &["core/src/apply", "core/src/lease"]),
     ("converge.live", &["core/src/node", "core/src/consensus"]),
     ("converge.", &["core/src/apply", "core/src/checkpoint"]),
