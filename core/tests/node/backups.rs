@@ -14,16 +14,21 @@ fn wait_for_snapshot(cluster: &mut Cluster, ticket: u64) -> SharedJob {
     }
 }
 
+fn backup(cluster: &mut Cluster) -> SharedJob {
+    let ticket = cluster.request(1, Request::Image);
+    wait_for_snapshot(cluster, ticket)
+}
+
 /// Streams the whole snapshot into a buffer.
 fn stream_to_bytes(job: &SharedJob) -> Bytes {
-    let outline = job.stream_header().unwrap();
+    let header = job.stream_header().unwrap();
     let mut snapshot = Vec::new();
-    let sent = job.stream(&outline, |bytes| {
+    let sent = job.stream(&header, |bytes| {
         snapshot.extend_from_slice(bytes);
         Ok(())
     });
     sent.unwrap();
-    assert_eq!(snapshot.len() as u64, outline.bytes);
+    assert_eq!(snapshot.len() as u64, header.bytes);
     snapshot.into()
 }
 
@@ -34,16 +39,10 @@ fn row_count(snapshot: Bytes) -> usize {
 #[test]
 fn backup_equals_the_checkpoint_despite_concurrent_writes() {
     let mut cluster = Cluster::new(1);
-    for number in 0..3000 {
-        let ticket = cluster.put(1, &format!("key{number}"), "before");
-        cluster.response(ticket).unwrap();
-    }
-    let ticket = cluster.request(1, |_| Request::Checkpoint);
-    cluster.response(ticket).unwrap();
-    let ticket = cluster.request(1, |_| Request::Image);
-    let job = wait_for_snapshot(&mut cluster, ticket);
-    let ticket = cluster.put(1, "key", "after");
-    cluster.response(ticket).unwrap();
+    cluster.put_keys(3000, "before");
+    cluster.checkpoint(1);
+    let job = backup(&mut cluster);
+    cluster.put(1, "key", "after").unwrap();
     let mut files = cluster.disks[&1].files.clone();
     let written = files.open(DATABASE).unwrap().read().unwrap();
     assert!(stream_to_bytes(&job) == written);
@@ -53,24 +52,18 @@ fn backup_equals_the_checkpoint_despite_concurrent_writes() {
 fn backup_waits_for_a_compaction_and_delays_the_next() {
     let mut cluster = Cluster::new(1);
     for number in 0..5000 {
-        let ticket = cluster.put(1, "key", &number.to_string());
-        cluster.response(ticket).unwrap();
+        cluster.put(1, "key", &number.to_string()).unwrap();
     }
-    let ticket = cluster.compact(1, 4500, false);
-    cluster.response(ticket).unwrap();
-    let ticket = cluster.request(1, |_| Request::Image);
-    let job = wait_for_snapshot(&mut cluster, ticket);
+    cluster.compact(1, 4500, false).unwrap();
+    let job = backup(&mut cluster);
     let pinned_rows = row_count(stream_to_bytes(&job));
     assert!(
         pinned_rows < 600,
         "{pinned_rows} rows: the snapshot must exclude compacted rows"
     );
-    let ticket = cluster.compact(1, 5000, false);
-    cluster.response(ticket).unwrap();
-    let next = cluster.request(1, |_| Request::Image);
-    for _ in 0..20 {
-        cluster.step();
-    }
+    cluster.compact(1, 5000, false).unwrap();
+    let next = cluster.request(1, Request::Image);
+    cluster.run_steps(20);
     assert_eq!(
         row_count(stream_to_bytes(&job)),
         pinned_rows,
@@ -86,22 +79,15 @@ fn backup_waits_for_a_compaction_and_delays_the_next() {
 fn physical_compaction_waits_for_a_backup_without_timing_out() {
     let mut cluster = Cluster::new(1);
     for value in ["old", "new"] {
-        let ticket = cluster.put(1, "key", value);
-        cluster.response(ticket).unwrap();
+        cluster.put(1, "key", value).unwrap();
     }
-    let ticket = cluster.request(1, |_| Request::Image);
-    let job = wait_for_snapshot(&mut cluster, ticket);
-    let compaction = cluster.compact(1, 3, true);
-    let until = cluster.now.after(2 * cluster.config(1).request_timeout);
-    while cluster.now < until {
-        cluster.step();
-    }
+    let job = backup(&mut cluster);
+    let compaction = cluster.start_compaction(1, 3, true);
+    cluster.run_for(2 * cluster.config(1).request_timeout);
     assert_eq!(cluster.responses.get(&compaction), None);
     drop(job);
-    assert!(matches!(
-        cluster.response(compaction),
-        Ok(Response::Compact(_))
-    ));
+    let response = cluster.response(compaction);
+    assert!(matches!(response, Ok(Response::Compact(_))));
 }
 
 #[test]
@@ -109,11 +95,9 @@ fn startup_does_not_copy_large_values_from_the_checkpoint_or_wal() {
     let mut cluster = Cluster::new(1);
     let value = "v".repeat(100_000);
     for key in 0..40 {
-        let ticket = cluster.put(1, &key.to_string(), &value);
-        cluster.response(ticket).unwrap();
+        cluster.put(1, &key.to_string(), &value).unwrap();
         if key == 20 {
-            let ticket = cluster.request(1, |_| Request::Checkpoint);
-            cluster.response(ticket).unwrap();
+            cluster.checkpoint(1);
         }
     }
     cluster.restart(1);
@@ -122,8 +106,7 @@ fn startup_does_not_copy_large_values_from_the_checkpoint_or_wal() {
     }
     let view = cluster.nodes[&1].view();
     assert!(view.memory_bytes() < value.len());
-    let ticket = cluster.put(1, "new", &value);
-    cluster.response(ticket).unwrap();
+    cluster.put(1, "new", &value).unwrap();
     assert!(
         view.memory_bytes() > value.len(),
         "a newly written value is on the heap"

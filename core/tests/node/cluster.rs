@@ -4,24 +4,21 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::boundary::{
-    APPEND_BYTES_MAX, Config, GatheredHashes, Input, MembersChange, Output, Request, RequestIds,
-    Response, SnapshotRecord, Write,
+    APPEND_BYTES_MAX, Config, GatheredHashes, Input, Output, RequestIds, Response, SnapshotRecord,
+    Write,
 };
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
 use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::lease;
 use quorate_core::node::{
-    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered, Status,
+    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered,
 };
 use quorate_core::testing::TestDisk;
-use quorate_core::{
-    ClusterId, Index, MemberId, RequestError, Revision, Term, Ticket, Time, WriteNumber,
-};
-use quorate_proto::{etcdserverpb as pb, raftpb};
+use quorate_core::{ClusterId, Index, MemberId, RequestError, Revision, Term, Time, WriteNumber};
+use quorate_proto::raftpb;
 
 const LEARNERS_MAX: usize = 1;
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -36,6 +33,7 @@ pub(crate) struct Disk {
     pub(crate) files: TestDisk,
 }
 
+#[derive(Default)]
 pub(crate) struct Cluster {
     pub(crate) now: Time,
     pub(crate) nodes: BTreeMap<u64, Node>,
@@ -45,7 +43,7 @@ pub(crate) struct Cluster {
     /// Members whose disk stores writes but does not report them as durable.
     pub(crate) stalled_disks: Vec<u64>,
     pub(crate) pending_writes: Vec<(u64, WriteNumber)>,
-    next_ticket: u64,
+    pub(crate) next_ticket: u64,
     pub(crate) log_bytes_in_memory_max: usize,
     pub(crate) checkpoint_bytes_min: u64,
     pub(crate) quota_bytes: i64,
@@ -89,46 +87,27 @@ impl Cluster {
         let members: Vec<_> = (1..=size).map(member).collect();
         let mut cluster = Self {
             now: Time(1_000_000_000),
-            nodes: BTreeMap::new(),
             disks: (1..=size).map(|id| (id, Disk::default())).collect(),
-            network: VecDeque::new(),
-            responses: BTreeMap::new(),
-            stalled_disks: Vec::new(),
-            pending_writes: Vec::new(),
-            next_ticket: 1 << 32,
             log_bytes_in_memory_max: 1 << 20,
             checkpoint_bytes_min: u64::MAX,
             quota_bytes: 1 << 30,
-            checkpoints: Vec::new(),
-            failing_checkpoints: 0,
             strict_reconfig_check: true,
-            snapshots: Vec::new(),
-            partitioned: Vec::new(),
-            stopped: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            lost_snapshots: 0,
-            discarded_snapshots: 0,
-            corrupt_check: false,
-            compact_hash_check: false,
-            findings: Vec::new(),
+            next_ticket: 1 << 32,
+            ..Self::default()
         };
         for id in 1..=size {
             let recovered = Recovered::fresh(&members, lease::Config::default());
             cluster.start(id, recovered);
         }
-        cluster.run_until("a leader that has published itself", |cluster| {
-            cluster
-                .nodes
-                .values()
-                .all(|node| node.status().is_published)
+        cluster.run_until("every member is published", |cluster| {
+            (1..=size).all(|id| cluster.status(id).is_published)
         });
         cluster
     }
 
     pub(crate) fn start(&mut self, id: u64, recovered: Recovered) {
-        let config = self.config(id);
-        self.nodes
-            .insert(id, Node::new(config, recovered, self.now));
+        let node = Node::new(self.config(id), recovered, self.now);
+        self.nodes.insert(id, node);
     }
 
     pub(crate) fn config(&self, id: u64) -> Config {
@@ -162,6 +141,12 @@ impl Cluster {
         self.start(id, recovered);
     }
 
+    /// Restarts every running member, which applies any changed settings. Returns the next leader.
+    pub(crate) fn restart_all(&mut self) -> u64 {
+        self.ids().into_iter().for_each(|id| self.restart(id));
+        self.wait_for_leader()
+    }
+
     /// Destroys all other members, and restarts member `id` as with `--force-new-cluster`.
     pub(crate) fn force_new_cluster(&mut self, id: u64) -> Result<ForcedNewCluster, RecoverError> {
         self.nodes.retain(|member, _| *member == id);
@@ -189,17 +174,14 @@ impl Cluster {
             snapshot_term: term,
             entries: disk
                 .entries
-                .range(index.0 + 1..)
-                .map(|(_, entry)| entry.clone())
+                .split_off(&(index.0 + 1))
+                .into_values()
                 .collect(),
             ..LogContents::default()
         };
         checkpoint::recover_snapshots(&mut disk.files, index).unwrap();
-        let db_file = disk
-            .files
-            .open(DATABASE)
-            .ok()
-            .map(|file| file.content().unwrap());
+        let db_file = disk.files.open(DATABASE).ok();
+        let db_file = db_file.map(|file| file.content().unwrap());
         Recovered::from_disk(db_file, log, lease::Config::default()).unwrap()
     }
 
@@ -211,18 +193,12 @@ impl Cluster {
             }
             if let Some(node) = self.nodes.get_mut(&to) {
                 // Encode and decode each message, as the real transport does.
-                let message =
-                    raftpb::Message::decode(Bytes::from(message.encode_to_vec())).unwrap();
-                node.handle(
-                    self.now,
-                    Input::Receive {
-                        from: MemberId(from),
-                        message,
-                    },
-                );
+                let message = raftpb::Message::decode(&message.encode_to_vec()[..]).unwrap();
+                let from = MemberId(from);
+                node.handle(self.now, Input::Receive { from, message });
             }
         }
-        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+        for id in self.ids() {
             let node = self.nodes.get_mut(&id).unwrap();
             if node.deadline() <= self.now {
                 node.handle(self.now, Input::Wake);
@@ -234,7 +210,7 @@ impl Cluster {
     pub(crate) fn flush(&mut self, id: u64) {
         loop {
             let mut out = Vec::new();
-            let node = self.nodes.get_mut(&id).unwrap();
+            let node = self.node(id);
             node.flush(&mut out);
             node.check();
             if out.is_empty() {
@@ -250,10 +226,8 @@ impl Cluster {
         match output {
             Output::Send { to, message } => self.network.push_back((id, to.0, message)),
             Output::Reply { ticket, result } => {
-                assert!(
-                    self.responses.insert(ticket.0, result).is_none(),
-                    "a ticket received two responses"
-                );
+                let previous = self.responses.insert(ticket.0, result);
+                assert!(previous.is_none(), "a ticket received two responses");
             }
             Output::Write(write) => self.write(id, write),
             Output::ReadEntries { first, last, .. } => {
@@ -264,9 +238,7 @@ impl Cluster {
             Output::SendSnapshot { to, message } => self.send_snapshot(id, to, message),
             Output::Discard(install) => {
                 self.discarded_snapshots += 1;
-                install
-                    .discard(&mut self.disks.get_mut(&id).unwrap().files)
-                    .unwrap();
+                install.discard(&mut self.disk(id).files).unwrap();
             }
             Output::Stop(reason) => {
                 self.stopped.insert(id, reason);
@@ -278,8 +250,7 @@ impl Cluster {
                     self.failing_checkpoints -= 1;
                     return self.handle(id, Input::Checkpointed { index, done: false });
                 }
-                job.write(&mut self.disks.get_mut(&id).unwrap().files)
-                    .unwrap();
+                job.write(&mut self.disk(id).files).unwrap();
                 self.handle(id, Input::Checkpointed { index, done: true });
             }
             Output::Peers(peers) => {
@@ -309,30 +280,21 @@ impl Cluster {
             view.hash_kv(revision)
                 .map(|hash| MemberHash { hash, newest })
         };
-        let own = match revision {
-            Some(_) => None,
-            None => Some(hashed(self, id, Revision(0))),
-        };
-        let hash_revision = match &own {
-            Some(own) => own
-                .as_ref()
-                .map_or(Revision(0), |own| own.hash.hash_revision),
-            None => revision.unwrap(),
-        };
+        let own = revision.is_none().then(|| hashed(self, id, Revision(0)));
+        let own_hash = own.as_ref().and_then(|own| own.as_ref().ok());
+        let own_revision = own_hash.map(|own| own.hash.hash_revision);
+        let hash_revision = revision.or(own_revision).unwrap_or(Revision(0));
         let query = |member: &MemberId| {
             let is_reachable =
                 self.nodes.contains_key(&member.0) && !self.partitioned.contains(&member.0);
-            let response = match is_reachable.then(|| hashed(self, member.0, hash_revision)) {
+            let answer = match is_reachable.then(|| hashed(self, member.0, hash_revision)) {
                 Some(Ok(hashed)) => Ok(hashed),
                 Some(Err(RequestError::Compacted)) => Err(PeerHashError::Compacted),
                 Some(Err(_)) => Err(PeerHashError::FutureRevision),
                 None => Err(PeerHashError::NoAnswer("unreachable".into())),
             };
             let member = *member;
-            PeerHash {
-                member,
-                answer: response,
-            }
+            PeerHash { member, answer }
         };
         let peers = peers.iter().map(query).collect();
         let gathered = GatheredHashes { number, own, peers };
@@ -341,7 +303,20 @@ impl Cluster {
 
     pub(crate) fn handle(&mut self, id: u64, input: Input) {
         let now = self.now;
-        self.nodes.get_mut(&id).unwrap().handle(now, input);
+        self.node(id).handle(now, input);
+    }
+
+    pub(crate) fn node(&mut self, id: u64) -> &mut Node {
+        self.nodes.get_mut(&id).unwrap()
+    }
+
+    pub(crate) fn disk(&mut self, id: u64) -> &mut Disk {
+        self.disks.get_mut(&id).unwrap()
+    }
+
+    /// Returns the IDs of the running members.
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        self.nodes.keys().copied().collect()
     }
 
     /// Stores a write and reports it as durable. A stalled disk withholds the report.
@@ -356,7 +331,7 @@ impl Cluster {
     }
 
     fn persist(&mut self, id: u64, write: Write) {
-        let disk = self.disks.get_mut(&id).unwrap();
+        let disk = self.disk(id);
         if let Some(install) = write.install {
             install.commit(&mut disk.files).unwrap();
             disk.entries.clear();
@@ -383,7 +358,7 @@ impl Cluster {
                 "the snapshot's term is higher than its sender's"
             );
             let index = Index(metadata.index);
-            let db_file = self.disks.get_mut(&from).unwrap().files.open(DATABASE);
+            let db_file = self.disk(from).files.open(DATABASE);
             let db_file = db_file.unwrap().read().unwrap();
             let files = self.disks[&to.0].files.clone();
             self.snapshots.push((to.0, index.0));
@@ -408,127 +383,5 @@ impl Cluster {
         for (id, number) in std::mem::take(&mut self.pending_writes) {
             self.handle(id, Input::Written(number));
         }
-    }
-
-    /// Sends a membership change to member `id`, and waits for the new member list.
-    pub(crate) fn change_members(
-        &mut self,
-        id: u64,
-        change: MembersChange,
-    ) -> Result<Vec<pb::Member>, RequestError> {
-        let ticket = self.request(id, |_| Request::ChangeMembers(change));
-        self.response(ticket).map(|response| match response {
-            Response::Members(members) => members,
-            other => panic!("unexpected response: {other:?}"),
-        })
-    }
-
-    /// Marks all peer connections as active, and waits until they are old enough (five seconds) for
-    /// the strict reconfiguration check.
-    pub(crate) fn connect_all(&mut self) {
-        let ids: Vec<u64> = self.nodes.keys().copied().collect();
-        for &id in &ids {
-            for &member in ids.iter().filter(|member| **member != id) {
-                let member = MemberId(member);
-                let is_active = true;
-                self.handle(id, Input::PeerActivity { member, is_active });
-            }
-        }
-        let end = self.now.after(Duration::from_millis(5_100));
-        self.run_until("links that are old enough", |cluster| cluster.now >= end);
-    }
-
-    pub(crate) fn run_until(&mut self, condition: &str, mut done: impl FnMut(&Self) -> bool) {
-        for _ in 0..5_000 {
-            if done(self) {
-                return;
-            }
-            self.step();
-        }
-        panic!("timed out waiting for: {condition}");
-    }
-
-    pub(crate) fn leader(&self) -> u64 {
-        let leader = self.nodes.iter().find(|(_, node)| node.is_leader());
-        *leader.unwrap().0
-    }
-
-    pub(crate) fn request(&mut self, id: u64, request: impl FnOnce(u64) -> Request) -> u64 {
-        self.next_ticket += 1;
-        let ticket = self.next_ticket;
-        let request = request(ticket);
-        self.nodes.get_mut(&id).unwrap().handle(
-            self.now,
-            Input::Request {
-                ticket: Ticket(ticket),
-                request,
-            },
-        );
-        ticket
-    }
-
-    /// Proposes a request through member `id`, and returns its ticket. `fill` sets the request's
-    /// operation.
-    pub(crate) fn propose(
-        &mut self,
-        id: u64,
-        fill: impl FnOnce(&mut pb::InternalRaftRequest),
-    ) -> u64 {
-        self.request(id, |ticket| {
-            let header = pb::RequestHeader {
-                id: ticket,
-                ..Default::default()
-            };
-            let mut request = pb::InternalRaftRequest {
-                header: Some(header),
-                ..Default::default()
-            };
-            fill(&mut request);
-            Request::Propose(Bytes::from(request.encode_to_vec()))
-        })
-    }
-
-    pub(crate) fn put(&mut self, id: u64, key: &str, value: &str) -> u64 {
-        let put = pb::PutRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            value: Bytes::copy_from_slice(value.as_bytes()),
-            ..Default::default()
-        };
-        self.propose(id, |request| request.put = Some(put))
-    }
-
-    pub(crate) fn compact(&mut self, id: u64, revision: i64, physical: bool) -> u64 {
-        let compaction = pb::CompactionRequest { revision, physical };
-        self.propose(id, |request| request.compaction = Some(compaction))
-    }
-
-    pub(crate) fn grant(&mut self, id: u64, lease: i64, ttl: i64) -> u64 {
-        let grant = pb::LeaseGrantRequest { id: lease, ttl };
-        self.propose(id, |request| request.lease_grant = Some(grant))
-    }
-
-    pub(crate) fn response(&mut self, ticket: u64) -> Result<Response, RequestError> {
-        self.run_until("a response", |cluster| {
-            cluster.responses.contains_key(&ticket)
-        });
-        self.responses.remove(&ticket).unwrap()
-    }
-
-    pub(crate) fn read(&mut self, id: u64, key: &str) -> Option<String> {
-        let ticket = self.request(id, |_| Request::ReadIndex);
-        assert_eq!(self.response(ticket), Ok(Response::ReadReady));
-        let request = pb::RangeRequest {
-            key: Bytes::copy_from_slice(key.as_bytes()),
-            ..Default::default()
-        };
-        let response = self.nodes[&id].view().range(&request).unwrap();
-        response
-            .kvs
-            .first()
-            .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
-    }
-
-    pub(crate) fn status(&self, id: u64) -> Status {
-        self.nodes[&id].status()
     }
 }

@@ -1,13 +1,15 @@
 //! Tests corruption checks: which member the CORRUPT alarm names, and which requests still succeed
 //! afterward.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::boundary::{Request, Response};
+use quorate_core::RequestError;
+use quorate_core::boundary::Request;
 use quorate_core::checkpoint::{self, DATABASE, Job};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::mvcc::{Row, Store};
-use quorate_core::{MemberId, RequestError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
@@ -18,20 +20,11 @@ use super::cluster::Cluster;
 fn cluster_with_checks(corrupt_check: bool, compact_hash_check: bool) -> Cluster {
     let mut cluster = Cluster::new(3);
     (cluster.corrupt_check, cluster.compact_hash_check) = (corrupt_check, compact_hash_check);
-    for number in 0..5 {
-        let ticket = cluster.put(1, &format!("key{number}"), "value");
-        cluster.response(ticket).unwrap();
-    }
+    cluster.put_keys(5, "value");
     for id in 1..=3 {
-        let ticket = cluster.request(id, |_| Request::Checkpoint);
-        cluster.response(ticket).unwrap();
+        cluster.checkpoint(id);
     }
-    for id in 1..=3 {
-        cluster.restart(id);
-    }
-    cluster.run_until("a leader", |cluster| {
-        cluster.nodes.values().any(|node| node.is_leader())
-    });
+    cluster.restart_all();
     cluster
 }
 
@@ -50,7 +43,7 @@ fn corrupt(cluster: &mut Cluster, id: u64) {
 /// file has valid checksums.
 fn edit_checkpoint(cluster: &mut Cluster, id: u64, change: impl FnOnce(&mut Vec<Row>)) {
     cluster.nodes.remove(&id);
-    let files = &mut cluster.disks.get_mut(&id).unwrap().files;
+    let files = &mut cluster.disk(id).files;
     let db_file = files.open(DATABASE).unwrap().read().unwrap();
     let loaded = checkpoint::load(db_file).unwrap();
     let mut rows: Vec<Row> = loaded.rows.map(Result::unwrap).collect();
@@ -63,24 +56,13 @@ fn edit_checkpoint(cluster: &mut Cluster, id: u64, change: impl FnOnce(&mut Vec<
     cluster.restart(id);
 }
 
-fn follower(cluster: &Cluster) -> u64 {
-    let leader = cluster.leader();
-    (1..=3).find(|id| *id != leader).unwrap()
-}
-
-fn compact(cluster: &mut Cluster, revision: i64) -> Result<Response, RequestError> {
-    let ticket = cluster.compact(1, revision, true);
-    cluster.response(ticket)
-}
-
 fn delete_everything(cluster: &mut Cluster) {
     let everything = pb::DeleteRangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
         prev_kv: false,
     };
-    let ticket = cluster.propose(1, |request| request.delete_range = Some(everything));
-    cluster.response(ticket).unwrap();
+    cluster.apply(1, |request| request.delete_range = Some(everything));
 }
 
 fn wait_for_alarm(cluster: &mut Cluster, member: u64) {
@@ -97,9 +79,8 @@ fn wait_for_alarm(cluster: &mut Cluster, member: u64) {
 #[test]
 fn identical_members_raise_no_alarm() {
     let mut cluster = cluster_with_checks(true, true);
-    compact(&mut cluster, 4).unwrap();
-    let end = cluster.now.after(std::time::Duration::from_secs(10));
-    cluster.run_until("ten seconds", |cluster| cluster.now >= end);
+    cluster.compact(1, 4, true).unwrap();
+    cluster.run_for(Duration::from_secs(10));
     assert_eq!(cluster.findings, []);
     assert!(cluster.status(1).alarms.is_empty());
 }
@@ -107,12 +88,11 @@ fn identical_members_raise_no_alarm() {
 #[test]
 fn diverged_follower_raises_an_alarm_that_rejects_writes() {
     let mut cluster = cluster_with_checks(true, false);
-    let corrupted = follower(&cluster);
+    let corrupted = cluster.follower();
     corrupt(&mut cluster, corrupted);
     wait_for_alarm(&mut cluster, corrupted);
-    let ticket = cluster.put(1, "key", "value");
-    assert_eq!(cluster.response(ticket), Err(RequestError::Corrupt));
-    assert_eq!(compact(&mut cluster, 3), Err(RequestError::Corrupt));
+    assert_eq!(cluster.put(1, "key", "value"), Err(RequestError::Corrupt));
+    assert_eq!(cluster.compact(1, 3, true), Err(RequestError::Corrupt));
     assert_eq!(
         cluster.read(1, "key0").as_deref(),
         Some("value"),
@@ -125,26 +105,22 @@ fn compaction_hash_check_identifies_a_diverged_leader() {
     let mut cluster = cluster_with_checks(false, true);
     let leader = cluster.leader();
     corrupt(&mut cluster, leader);
-    let ticket = cluster.request(leader, |_| Request::ReadIndex);
-    cluster.response(ticket).unwrap();
+    cluster.call(leader, Request::ReadIndex).unwrap();
     let current_leader = cluster.leader();
     if current_leader != leader {
-        let target = Some(MemberId(leader));
-        let ticket = cluster.request(current_leader, |_| Request::TransferLeader(target));
-        cluster.response(ticket).unwrap();
+        cluster.transfer(current_leader, leader).unwrap();
     }
     let revision = cluster.nodes[&leader].view().revision().0;
-    compact(&mut cluster, revision).unwrap();
+    cluster.compact(1, revision, true).unwrap();
     wait_for_alarm(&mut cluster, leader);
 }
 
 #[test]
 fn follower_with_a_higher_revision_is_detected_in_an_empty_keyspace() {
     let mut cluster = cluster_with_checks(true, false);
-    let corrupted = follower(&cluster);
+    let corrupted = cluster.follower();
     delete_everything(&mut cluster);
-    let ticket = cluster.request(corrupted, |_| Request::Checkpoint);
-    cluster.response(ticket).unwrap();
+    cluster.checkpoint(corrupted);
     edit_checkpoint(&mut cluster, corrupted, |rows| {
         let newest = rows.last().unwrap();
         let extra = Row {
@@ -160,10 +136,9 @@ fn follower_with_a_higher_revision_is_detected_in_an_empty_keyspace() {
 #[test]
 fn unreachable_member_raises_no_alarm() {
     let mut cluster = cluster_with_checks(true, true);
-    let corrupted = follower(&cluster);
+    let corrupted = cluster.follower();
     cluster.nodes.remove(&corrupted);
-    let end = cluster.now.after(std::time::Duration::from_secs(5));
-    cluster.run_until("five seconds", |cluster| cluster.now >= end);
+    cluster.run_for(Duration::from_secs(5));
     assert!(
         !cluster.findings.is_empty(),
         "the check must have tried the unreachable member"

@@ -8,12 +8,9 @@ use super::cluster::Cluster;
 
 impl Cluster {
     fn downgrade_to(&mut self, version: &str) {
-        let leader = self.leader();
         let ver = version.to_owned();
-        let ticket = self.propose(leader, |request| {
-            request.downgrade_info_set = Some(DowngradeInfoSetRequest { enabled: true, ver });
-        });
-        self.response(ticket).unwrap();
+        let set = DowngradeInfoSetRequest { enabled: true, ver };
+        self.apply(self.leader(), |it| it.downgrade_info_set = Some(set));
     }
 
     fn is_downgrading(&self) -> bool {
@@ -33,38 +30,30 @@ impl Cluster {
 
 #[test]
 fn downgrade_to_3_7_completes_when_all_members_run_it() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let (other, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.report_versions([(other, "3.7.1"), (last, "3.8.0")]);
     cluster.downgrade_to("3.7.0");
-    for _ in 0..1000 {
-        cluster.step();
-    }
+    cluster.run_steps(1000);
     assert!(cluster.is_downgrading(), "one member still runs 3.8");
     cluster.report_versions([(other, "3.7.1"), (last, "3.7.4")]);
-    cluster.run_until("the end of the downgrade", |cluster| {
-        !cluster.is_downgrading()
-    });
+    cluster.run_until("the end of the downgrade", |it| !it.is_downgrading());
 }
 
 #[test]
 fn downgrade_readiness_is_recorded_in_the_wal_and_survives_restart() {
     let mut cluster = Cluster::new(1);
-    let ticket = cluster.put(1, "key", "value");
-    cluster.response(ticket).unwrap();
+    cluster.put(1, "key", "value").unwrap();
     assert_eq!(cluster.disks[&1].snapshot_record, None);
     cluster.downgrade_to("3.6.0");
-    cluster.run_until("the member is ready to downgrade", |cluster| {
-        cluster.status(1).is_ready_for_downgrade
+    cluster.run_until("the member is ready to downgrade", |it| {
+        it.status(1).is_ready_for_downgrade
     });
     // etcd 3.6 replays the WAL from the last snapshot record, so all entries written by 3.7 must
     // precede that record.
     let record = cluster.disks[&1].snapshot_record.as_ref().unwrap();
-    let after: Vec<_> = cluster.disks[&1]
-        .entries
-        .range(record.index.0 + 1..)
-        .collect();
+    let entries = &cluster.disks[&1].entries;
+    let after: Vec<_> = entries.range(record.index.0 + 1..).collect();
     assert!(record.index > Index(0) && after.is_empty(), "{after:?}");
     assert_eq!(cluster.status(1).cluster_version.as_deref(), Some("3.6.0"));
     cluster.restart(1);
@@ -74,13 +63,12 @@ fn downgrade_readiness_is_recorded_in_the_wal_and_survives_restart() {
 #[test]
 fn a_required_checkpoint_that_fails_is_retried_with_backoff() {
     let mut cluster = Cluster::new(1);
-    let ticket = cluster.put(1, "key", "value");
-    cluster.response(ticket).unwrap();
+    cluster.put(1, "key", "value").unwrap();
     cluster.failing_checkpoints = 100;
     cluster.downgrade_to("3.6.0");
     cluster.run_until("the first attempt", |it| !it.checkpoints.is_empty());
     // Run for ten simulated seconds. Retries are due after one, three and seven seconds.
-    (0..1000).for_each(|_| cluster.step());
+    cluster.run_steps(1000);
     assert_eq!(cluster.checkpoints.len(), 4);
     cluster.failing_checkpoints = 0;
     cluster.run_until("the retry", |it| it.status(1).is_ready_for_downgrade);

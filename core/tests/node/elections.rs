@@ -1,11 +1,15 @@
 //! Tests how quickly a leader is elected after a restart.
 
+use std::time::Duration;
+
 use quorate_core::boundary::{Config, Input, Output};
 use quorate_core::node::{Node, Recovered};
 use quorate_core::{MemberId, Time};
 use quorate_proto::raftpb::MessageType;
 
 use super::cluster::{Cluster, TICK};
+
+const HALF_ELECTION_TIMEOUT: Duration = TICK.saturating_mul(5);
 
 /// Returns the number of ticks until a restarted member that receives no messages requests
 /// pre-votes.
@@ -29,10 +33,8 @@ fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
 
 #[test]
 fn tick_advance_shortens_the_first_election_timeout() {
-    let (with_advance, without_advance) = (
-        ticks_until_pre_vote(Node::new),
-        ticks_until_pre_vote(Node::without_tick_advance),
-    );
+    let with_advance = ticks_until_pre_vote(Node::new);
+    let without_advance = ticks_until_pre_vote(Node::without_tick_advance);
     // An election timeout is 10 to 19 ticks, and the initial tick advance skips nine of them.
     assert!(
         with_advance < 10 && without_advance >= 10,
@@ -48,32 +50,22 @@ fn restart(cluster: &mut Cluster, id: u64) {
     cluster.nodes.insert(id, node);
 }
 
-fn wait_half_election_timeout(cluster: &mut Cluster) {
-    let until = cluster.now.after(5 * TICK);
-    while cluster.now < until {
-        cluster.step();
-    }
-}
-
 #[test]
 fn previous_leader_is_reelected_promptly_after_a_full_restart() {
     for is_connected in [true, false] {
-        let mut cluster = Cluster::new(3);
-        let leader = cluster.leader();
+        let (mut cluster, leader) = Cluster::with_leader(3);
         let term = cluster.status(leader).term;
         cluster.network.clear();
         (1..=3).for_each(|id| restart(&mut cluster, id));
         if !is_connected {
             cluster.partitioned = vec![leader];
-            cluster.step();
-            cluster.step();
+            cluster.run_steps(2);
             cluster.partitioned.clear();
             cluster.step();
             assert!(!cluster.nodes.values().any(Node::is_leader));
-            let (member, is_active) = (MemberId(leader % 3 + 1), true);
-            cluster.handle(leader, Input::PeerActivity { member, is_active });
+            cluster.set_connected(leader, leader % 3 + 1, true);
         }
-        wait_half_election_timeout(&mut cluster);
+        cluster.run_for(HALF_ELECTION_TIMEOUT);
         assert!(cluster.nodes[&leader].is_leader());
         assert_eq!(cluster.status(leader).term.0, term.0 + 1);
     }
@@ -81,17 +73,13 @@ fn previous_leader_is_reelected_promptly_after_a_full_restart() {
 
 #[test]
 fn restarted_leader_does_not_disrupt_its_successor() {
-    let mut cluster = Cluster::new(3);
-    let first = cluster.leader();
+    let (mut cluster, first) = Cluster::with_leader(3);
     cluster.nodes.remove(&first);
-    cluster.run_until("another leader", |it| {
-        it.nodes.values().any(Node::is_leader)
-    });
-    let second = cluster.leader();
-    wait_half_election_timeout(&mut cluster);
+    let second = cluster.wait_for_leader();
+    cluster.run_for(HALF_ELECTION_TIMEOUT);
     let term = cluster.status(second).term;
     restart(&mut cluster, first);
-    wait_half_election_timeout(&mut cluster);
+    cluster.run_for(HALF_ELECTION_TIMEOUT);
     assert_eq!(cluster.status(first).leader, Some(MemberId(second)));
     assert_eq!(cluster.status(second).term, term);
 }
@@ -99,11 +87,12 @@ fn restarted_leader_does_not_disrupt_its_successor() {
 #[test]
 fn single_member_leads_right_after_a_long_replay() {
     let mut cluster = Cluster::new(1);
-    let tickets: Vec<_> = (0..11_000).map(|_| cluster.put(1, "key", "old")).collect();
+    let tickets: Vec<_> = (0..11_000)
+        .map(|_| cluster.start_put(1, "key", "old"))
+        .collect();
     cluster.response(tickets[tickets.len() - 1]).unwrap();
     // This write also persists a commit index that covers the earlier puts.
-    let ticket = cluster.put(1, "key", "new");
-    cluster.response(ticket).unwrap();
+    cluster.put(1, "key", "new").unwrap();
     cluster.restart(1);
     cluster.flush(1);
     assert!(cluster.nodes[&1].is_leader());

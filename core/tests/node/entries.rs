@@ -27,9 +27,8 @@ fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
         payloads.len()
     );
     let mut cluster = Cluster::new(1);
-    let ticket = cluster.put(1, "key", "value");
-    cluster.response(ticket).unwrap();
-    let disk = cluster.disks.get_mut(&1).unwrap();
+    cluster.put(1, "key", "value").unwrap();
+    let disk = cluster.disk(1);
     let last = *disk.entries.last_key_value().unwrap().0;
     let term = disk.hard_state.term;
     for (index, payload) in (last + 1..).zip(payloads) {

@@ -1,12 +1,14 @@
-//! Tests lease renewal, including across pauses of the leader.
+//! Tests lease renewal and expiration, including across pauses of the leader.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_core::boundary::{Input, Request, Response};
-use quorate_core::node::Node;
-use quorate_core::{LeaseId, Time};
+use quorate_core::{LeaseId, MemberId, RequestError, Time};
 use quorate_proto::raftpb::Message;
 
+use super::client::put_request;
 use super::cluster::Cluster;
 
 const RENEWED: Response = Response::LeaseRenewed { ttl: 3 };
@@ -14,18 +16,11 @@ const RENEWED: Response = Response::LeaseRenewed { ttl: 3 };
 impl Cluster {
     /// Renews lease 7, which has a TTL of three seconds, through member `id`.
     fn renew(&mut self, id: u64) {
-        let renewal = self.request(id, |_| Request::LeaseRenew(LeaseId(7)));
-        assert_eq!(self.response(renewal), Ok(RENEWED));
-    }
-
-    fn run_for(&mut self, time: Duration) {
-        let end = self.now.after(time);
-        self.run_until("some time passes", |cluster| cluster.now >= end);
+        assert_eq!(self.call(id, Request::LeaseRenew(LeaseId(7))), Ok(RENEWED));
     }
 
     fn lease_count(&mut self, id: u64) -> usize {
-        let listed = self.request(id, |_| Request::LeaseLeases);
-        match self.response(listed) {
+        match self.call(id, Request::LeaseLeases) {
             Ok(Response::LeaseLeases(listed)) => listed.leases.len(),
             other => panic!("expected a lease list: {other:?}"),
         }
@@ -34,15 +29,10 @@ impl Cluster {
 
 #[test]
 fn paused_leader_does_not_expire_a_lease_renewed_by_its_successor() {
-    let mut cluster = Cluster::new(3);
-    let old = cluster.leader();
-    let grant = cluster.grant(old, 7, 3);
-    cluster.response(grant).unwrap();
+    let (mut cluster, old) = Cluster::with_leader(3);
+    cluster.grant(old, 7, 3);
     let paused = cluster.nodes.remove(&old).unwrap();
-    cluster.run_until("another leader", |cluster| {
-        cluster.nodes.values().any(Node::is_leader)
-    });
-    let next = cluster.leader();
+    let next = cluster.wait_for_leader();
     for _ in 0..5 {
         cluster.run_for(Duration::from_secs(1));
         cluster.renew(next);
@@ -52,8 +42,8 @@ fn paused_leader_does_not_expire_a_lease_renewed_by_its_successor() {
     cluster.nodes.insert(old, paused);
     cluster.handle(old, Input::Wake);
     cluster.flush(old);
-    cluster.run_until("the old leader learns of the new one", |cluster| {
-        cluster.status(old).leader == cluster.status(next).leader
+    cluster.run_until("the old leader learns of the new one", |it| {
+        it.status(old).leader == it.status(next).leader
     });
     cluster.run_for(Duration::from_secs(1));
     cluster.renew(next);
@@ -63,8 +53,7 @@ fn paused_leader_does_not_expire_a_lease_renewed_by_its_successor() {
 #[test]
 fn lease_renewed_during_a_pause_of_the_only_member_does_not_expire() {
     let mut cluster = Cluster::new(1);
-    let grant = cluster.grant(1, 7, 3);
-    cluster.response(grant).unwrap();
+    cluster.grant(1, 7, 3);
     cluster.run_for(Duration::from_secs(1));
     // After a 60-second pause, the timer fires before the member reads the renewal that is waiting
     // in its socket.
@@ -73,8 +62,8 @@ fn lease_renewed_during_a_pause_of_the_only_member_does_not_expire() {
     cluster.renew(1);
     // Without further renewals, the lease expires after its TTL.
     let renewed = cluster.now;
-    cluster.run_until("the lease expires", |cluster| {
-        cluster.nodes[&1].counts().leases_revoked == 1
+    cluster.run_until("the lease expires", |it| {
+        it.nodes[&1].counts().leases_revoked == 1
     });
     let lifetime = cluster.now.since(renewed);
     assert!(
@@ -85,33 +74,117 @@ fn lease_renewed_during_a_pause_of_the_only_member_does_not_expire() {
 
 #[test]
 fn concurrent_renewals_share_one_read_index_round() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     for lease in 1..=50 {
-        let grant = cluster.grant(leader, lease, 60);
-        cluster.response(grant).unwrap();
+        cluster.grant(leader, lease, 60);
     }
     cluster.run_for(Duration::from_millis(50));
-    let renewals: Vec<_> = (0..2000)
-        .map(|number| {
-            let lease = LeaseId(1 + number % 50);
-            cluster.request(leader, |_| Request::LeaseRenew(lease))
-        })
-        .collect();
+    let renew =
+        |number: i64| cluster.request(leader, Request::LeaseRenew(LeaseId(1 + number % 50)));
+    let renewals: Vec<_> = (0..2000).map(renew).collect();
     cluster.network.clear();
     cluster.flush(leader);
-    let is_read_index_heartbeat =
-        |(_, _, message): &&(u64, u64, Message)| !message.context.is_empty();
-    assert_eq!(
-        cluster
-            .network
-            .iter()
-            .filter(is_read_index_heartbeat)
-            .count(),
-        2,
-        "expected one heartbeat per follower"
-    );
+    let has_context = |(_, _, message): &&(u64, u64, Message)| !message.context.is_empty();
+    let heartbeats = cluster.network.iter().filter(has_context).count();
+    assert_eq!(heartbeats, 2, "expected one heartbeat per follower");
     for renewal in renewals {
         assert!(cluster.response(renewal).is_ok());
     }
+}
+
+/// Returns a three-member cluster and its leader, which has just granted lease 77 with a TTL of
+/// three seconds and attached the key "leased" to it.
+fn cluster_with_leased_key() -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    cluster.grant(leader, 77, 3);
+    put_leased_key(&mut cluster, leader);
+    (cluster, leader)
+}
+
+/// Puts the key "leased", attached to lease 77.
+pub(crate) fn put_leased_key(cluster: &mut Cluster, id: u64) {
+    let mut put = put_request("leased", "");
+    put.lease = 77;
+    cluster.apply(id, |request| request.put = Some(put));
+}
+
+/// Whether the key "leased" has been deleted on all members.
+fn is_leased_key_deleted(cluster: &Cluster) -> bool {
+    (1..=3).all(|id| cluster.read_locally(id, "leased").is_none())
+}
+
+#[test]
+fn lease_expires_by_the_leaders_clock_and_deletes_its_keys() {
+    let (mut cluster, leader) = cluster_with_leased_key();
+    let granted_at = cluster.now;
+    assert!(cluster.read(leader, "leased").is_some());
+    cluster.run_until("the lease expires", is_leased_key_deleted);
+    let lifetime = cluster.now.since(granted_at);
+    assert!(lifetime >= Duration::from_millis(2_900), "{lifetime:?}");
+}
+
+#[test]
+fn lease_expiry_during_leadership_transfer_does_not_busy_loop() {
+    let (mut cluster, leader) = cluster_with_leased_key();
+    let granted_at = cluster.now;
+    let since = |cluster: &Cluster| cluster.now.since(granted_at);
+    cluster.run_for(Duration::from_millis(2_500));
+    // Partition the transfer target, so that the leadership transfer lasts until it times out.
+    let next = cluster.follower();
+    cluster.step();
+    cluster.partitioned.push(next);
+    let transfer = Request::TransferLeader(Some(MemberId(next)));
+    let ticket = cluster.request(leader, transfer);
+    cluster.run_until("the transfer times out", |cluster| {
+        let deadline = cluster.nodes[&leader].deadline();
+        assert!(deadline > cluster.now, "still due at {:?}", since(cluster));
+        cluster.responses.contains_key(&ticket)
+    });
+    assert!(
+        since(&cluster) >= Duration::from_secs(3),
+        "the lease must become due during the transfer"
+    );
+    assert!(cluster.response(ticket).is_err());
+    cluster.partitioned.clear();
+    cluster.run_until("the lease expires", is_leased_key_deleted);
+}
+
+#[test]
+fn empty_entry_within_a_term_does_not_extend_leases() {
+    let (mut cluster, leader) = cluster_with_leased_key();
+    let granted_at = cluster.now;
+    cluster.run_for(Duration::from_secs(2));
+    // raft-rs appends an empty entry in place of a conf change that it rejects.
+    let applied = cluster.status(leader).applied;
+    cluster.request(leader, Request::Propose(Bytes::new()));
+    cluster.run_until("the empty entry is applied", |it| {
+        it.status(leader).applied > applied
+    });
+    cluster.run_until("the lease expires", is_leased_key_deleted);
+    let lifetime = cluster.now.since(granted_at);
+    assert!(lifetime < Duration::from_secs(4), "{lifetime:?}");
+}
+
+#[test]
+fn stale_leader_does_not_renew_leases() {
+    let (mut cluster, old) = Cluster::with_leader(3);
+    cluster.grant(old, 77, 60);
+    let renewal = cluster.call(old, Request::LeaseRenew(LeaseId(77)));
+    assert_eq!(renewal, Ok(Response::LeaseRenewed { ttl: 60 }));
+
+    // Pause the leader until the others elect a new one, then resume it in isolation.
+    let paused = cluster.nodes.remove(&old).unwrap();
+    cluster.wait_for_leader();
+    let others = std::mem::replace(&mut cluster.nodes, BTreeMap::from([(old, paused)]));
+    let late = cluster.request(old, Request::LeaseRenew(LeaseId(77)));
+    cluster.flush(old);
+    assert!(
+        cluster.nodes[&old].is_leader(),
+        "the stale leader has not seen the new term"
+    );
+    assert!(!cluster.responses.contains_key(&late));
+
+    // After rejoining, the stale leader learns of the new term and rejects the renewal.
+    cluster.nodes.extend(others);
+    assert_eq!(cluster.response(late), Err(RequestError::NotLeader));
 }

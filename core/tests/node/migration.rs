@@ -20,7 +20,7 @@ use quorate_proto::{decode, snappb};
 
 use super::cluster::{Cluster, Disk, member};
 
-const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
+pub(crate) const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
 struct Fixture {
     name: &'static str,
@@ -114,7 +114,7 @@ impl Fixture {
     }
 }
 
-fn gunzip(compressed: &[u8]) -> Vec<u8> {
+pub(crate) fn gunzip(compressed: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut decoder = flate2::read::GzDecoder::new(compressed);
     decoder.read_to_end(&mut bytes).unwrap();
@@ -167,7 +167,7 @@ fn run_without_peers(files: &TestDisk, id: MemberId, recovered: Recovered) -> Cl
     };
     cluster.disks.insert(id.0, disk);
     cluster.start(id.0, recovered);
-    (0..500).for_each(|_| cluster.step());
+    cluster.run_steps(500);
     assert_eq!(cluster.stopped, BTreeMap::new());
     cluster
 }
@@ -497,8 +497,7 @@ fn a_sole_voter_whose_db_file_is_ahead_of_its_wal_applies_new_writes() {
     let writes = recovered.close_log_gap(MemberId(1), 1);
     assert_eq!(writes[0].snapshot.as_ref().unwrap().index, Index(50));
     let mut cluster = run_without_peers(&TestDisk::default(), MemberId(1), recovered);
-    let ticket = cluster.put(1, "key", "new");
-    cluster.response(ticket).unwrap();
+    cluster.put(1, "key", "new").unwrap();
     assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
 }
 

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, MembersChange};
 use quorate_core::policy::{Policies, Step};
 use quorate_core::{MemberId, RequestError};
 
 use super::cluster::{Cluster, TICK};
-use super::members::add;
+use super::members::{add, promote};
 
 impl Cluster {
     fn set_policies(&mut self, policies: Policies) {
@@ -26,7 +25,7 @@ impl Cluster {
             }
             let leader = self.nodes.iter().find(|(_, node)| node.is_leader());
             if let Some((&leader, _)) = leader {
-                self.put(leader, "key", "value");
+                self.start_put(leader, "key", "value");
             }
             self.step();
         }
@@ -45,13 +44,11 @@ impl Cluster {
 
 #[test]
 fn learner_is_promoted_automatically() {
-    let mut cluster = Cluster::new(3);
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.connect_all();
-    let leader = cluster.leader();
     cluster.change_members(leader, add(4, true)).unwrap();
     cluster.join(4);
-    let wait = cluster.now.after(Duration::from_secs(20));
-    cluster.run_until("20 seconds without policies", |cluster| cluster.now >= wait);
+    cluster.run_for(Duration::from_secs(20));
     assert!(cluster.status(4).is_learner);
     cluster.set_policies(Policies {
         promote_learners_after: Duration::from_secs(3),
@@ -63,9 +60,8 @@ fn learner_is_promoted_automatically() {
 
 #[test]
 fn standby_learner_replaces_a_failed_member() {
-    let mut cluster = Cluster::new(3);
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.connect_all();
-    let leader = cluster.leader();
     cluster.change_members(leader, add(4, true)).unwrap();
     cluster.join(4);
     cluster.connect_all();
@@ -75,9 +71,8 @@ fn standby_learner_replaces_a_failed_member() {
     });
     let lost = leader % 3 + 1;
     cluster.nodes.remove(&lost);
-    let (member, is_active) = (MemberId(lost), false);
-    for id in cluster.nodes.keys().copied().collect::<Vec<_>>() {
-        cluster.handle(id, Input::PeerActivity { member, is_active });
+    for id in cluster.ids() {
+        cluster.set_connected(id, lost, false);
     }
     cluster.run_until("the failed member is removed", |cluster| {
         let members = &cluster.status(leader).members;
@@ -88,7 +83,7 @@ fn standby_learner_replaces_a_failed_member() {
         [Step::Promote(MemberId(4)), Step::Remove(MemberId(lost))]
     );
     assert_eq!(
-        cluster.change_members(leader, MembersChange::Promote(MemberId(4))),
+        cluster.change_members(leader, promote(4)),
         Err(RequestError::MemberNotLearner)
     );
 }

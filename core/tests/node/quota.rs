@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_core::RequestError;
 use quorate_core::boundary::{Input, Response};
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb;
 
 use crate::cluster::Cluster;
@@ -16,25 +15,6 @@ impl Cluster {
         self.handle(id, Input::Written(number));
         self.flush(id);
     }
-
-    fn wait_seconds(&mut self, seconds: u64) {
-        let end = self.now.after(Duration::from_secs(seconds));
-        self.run_until("a while", |cluster| cluster.now >= end);
-    }
-
-    fn disarm_alarm(&mut self, id: u64) {
-        self.disarm_alarm_of(id, id);
-    }
-
-    fn disarm_alarm_of(&mut self, id: u64, member_id: u64) {
-        let alarm = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Deactivate as i32,
-            member_id,
-            alarm: pb::AlarmType::Nospace as i32,
-        };
-        let ticket = self.propose(id, |request| request.alarm = Some(alarm));
-        self.response(ticket).unwrap();
-    }
 }
 
 #[test]
@@ -42,12 +22,12 @@ fn earlier_rejections_do_not_raise_a_disarmed_alarm_again() {
     let mut cluster = Cluster::new(1);
     cluster.quota_bytes = 1;
     cluster.restart(1);
-    cluster.run_until("a leader", |cluster| cluster.status(1).is_published);
+    cluster.wait_until_published(1);
     // Keep two writes in flight, so that both are rejected before the alarm is applied.
     cluster.stalled_disks = vec![1];
-    let first = cluster.put(1, "a", "1");
+    let first = cluster.start_put(1, "a", "1");
     cluster.flush(1);
-    let second = cluster.put(1, "b", "1");
+    let second = cluster.start_put(1, "b", "1");
     cluster.flush(1);
     assert_eq!(cluster.pending_writes.len(), 2);
     cluster.report_one_write();
@@ -57,13 +37,12 @@ fn earlier_rejections_do_not_raise_a_disarmed_alarm_again() {
     assert_eq!(cluster.response(second), Err(RequestError::NoSpace));
     cluster.resume_disks();
     cluster.run_until("the alarm", |cluster| !cluster.status(1).alarms.is_empty());
-    cluster.disarm_alarm(1);
+    cluster.set_no_space(1, 1, false);
     assert!(cluster.status(1).alarms.is_empty());
-    cluster.wait_seconds(5);
+    cluster.run_for(Duration::from_secs(5));
     assert!(cluster.status(1).alarms.is_empty());
     // A new rejection raises the alarm again.
-    let third = cluster.put(1, "c", "1");
-    assert_eq!(cluster.response(third), Err(RequestError::NoSpace));
+    assert_eq!(cluster.put(1, "c", "1"), Err(RequestError::NoSpace));
     cluster.run_until("the alarm", |cluster| !cluster.status(1).alarms.is_empty());
 }
 
@@ -74,55 +53,41 @@ fn full_member_accepts_writes_after_installing_a_smaller_snapshot() {
     let empty = size_of(&cluster, 1);
     cluster.quota_bytes = (empty + 20_000).cast_signed();
     cluster.log_bytes_in_memory_max = 1_000;
-    for id in 1..=3 {
-        cluster.restart(id);
-    }
-    let has_leader = |cluster: &Cluster| cluster.nodes.values().any(|node| node.is_leader());
-    cluster.run_until("a leader", has_leader);
-    let leader = cluster.leader();
+    let leader = cluster.restart_all();
     let follower = leader % 3 + 1;
     let large = "v".repeat(1_000);
     let mut revision = 0;
-    while let Ok(Response::Put(response)) = {
-        let put = cluster.put(leader, "key", &large);
-        cluster.response(put)
-    } {
+    while let Ok(Response::Put(response)) = cluster.put(leader, "key", &large) {
         revision = response.header.unwrap().revision;
     }
     // Wait for every member to raise its NOSPACE alarm.
-    cluster.wait_seconds(5);
+    cluster.run_for(Duration::from_secs(5));
     assert!(!cluster.status(follower).alarms.is_empty());
     assert!(size_of(&cluster, follower) > empty + 15_000);
     // Pause the follower while the others compact and purge their WALs. It resumes with its full
     // store and needs a snapshot.
     let paused = cluster.nodes.remove(&follower).unwrap();
-    let compact = cluster.compact(leader, revision, true);
-    cluster.response(compact).unwrap();
+    cluster.compact(leader, revision, true).unwrap();
     for alarm in cluster.status(leader).alarms.iter() {
-        cluster.disarm_alarm_of(leader, alarm.member_id);
+        cluster.set_no_space(leader, alarm.member_id, false);
     }
     cluster.purge(30);
     cluster.nodes.insert(follower, paused);
     cluster.run_until("a snapshot", |cluster| !cluster.snapshots.is_empty());
-    let put = cluster.put(follower, "key", "small");
-    cluster.response(put).unwrap();
+    cluster.put(follower, "key", "small").unwrap();
     assert!(size_of(&cluster, follower) < empty + 12_000);
-    cluster.wait_seconds(5);
+    cluster.run_for(Duration::from_secs(5));
     assert!(cluster.status(follower).alarms.is_empty());
 }
 
 #[test]
 fn lost_alarm_proposal_is_retried() {
     let mut cluster = Cluster::new(3);
-    cluster.run_until("a leader", |cluster| {
-        cluster.nodes.values().any(|node| node.is_leader())
-    });
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     let follower = leader % 3 + 1;
     cluster.quota_bytes = 1;
     cluster.restart(follower);
-    let put = cluster.put(leader, "a", "1");
-    cluster.response(put).unwrap();
+    cluster.put(leader, "a", "1").unwrap();
     let mut lost = 0;
     while lost == 0 {
         cluster.step();
@@ -134,7 +99,5 @@ fn lost_alarm_proposal_is_retried() {
         });
     }
     assert!(cluster.status(leader).alarms.is_empty());
-    cluster.run_until("the alarm", |cluster| {
-        !cluster.status(leader).alarms.is_empty()
-    });
+    cluster.run_until("the alarm", |it| !it.status(leader).alarms.is_empty());
 }

@@ -1,26 +1,20 @@
 //! Tests that queries which bypass the Raft log are linearizable: they observe every write
 //! acknowledged before they started.
 
-use quorate_core::boundary::{MembersChange, Request, Response};
-use quorate_core::node::Node;
+use quorate_core::boundary::{Request, Response};
 use quorate_core::{LeaseId, MemberId, RequestError};
 use quorate_proto::etcdserverpb as pb;
 
+use super::client::Reply;
 use super::cluster::Cluster;
-use super::members::add;
+use super::members::{add, promote};
 
 impl Cluster {
     /// Sends a query to a member whose disk is stalled, and asserts that it does not respond. Then
     /// resumes the disk and returns the response.
-    fn query_lagging_member(
-        &mut self,
-        id: u64,
-        request: Request,
-    ) -> Result<Response, RequestError> {
-        let ticket = self.request(id, |_| request);
-        for _ in 0..20 {
-            self.step();
-        }
+    fn query_lagging_member(&mut self, id: u64, request: Request) -> Reply {
+        let ticket = self.request(id, request);
+        self.run_steps(20);
         assert!(
             !self.responses.contains_key(&ticket),
             "the member responded from stale state: {:?}",
@@ -40,7 +34,7 @@ fn time_to_live(id: i64) -> Request {
     Request::LeaseTimeToLive { id, keys: false }
 }
 
-fn lease_ids(response: Result<Response, RequestError>) -> Vec<i64> {
+fn lease_ids(response: Reply) -> Vec<i64> {
     match response {
         Ok(Response::LeaseLeases(pb::LeaseLeasesResponse { leases, .. })) => {
             leases.iter().map(|lease| lease.id).collect()
@@ -51,84 +45,66 @@ fn lease_ids(response: Result<Response, RequestError>) -> Vec<i64> {
 
 #[test]
 fn leader_with_a_slow_disk_sees_a_lease_granted_via_a_follower() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.stalled_disks = vec![leader];
-    let grant = cluster.grant(other_than(leader), 77, 60);
-    cluster.response(grant).unwrap();
+    cluster.grant(other_than(leader), 77, 60);
     let Ok(Response::LeaseTimeToLive(info)) =
         cluster.query_lagging_member(leader, time_to_live(77))
     else {
         panic!("expected a LeaseTimeToLive response")
     };
     assert_eq!((info.id, info.ttl, info.granted_ttl), (77, 60, 60));
-    let unknown = cluster.request(leader, |_| time_to_live(78));
-    let unknown = cluster.response(unknown);
+    let unknown = cluster.call(leader, time_to_live(78));
     assert!(matches!(unknown, Ok(Response::LeaseTimeToLive(info)) if info.ttl == -1));
 }
 
 #[test]
 fn leader_with_a_slow_disk_sees_a_learner_added_via_a_follower() {
-    let mut cluster = Cluster::new(3);
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.connect_all();
-    let leader = cluster.leader();
     cluster.stalled_disks = vec![leader];
     cluster
         .change_members(other_than(leader), add(4, true))
         .unwrap();
-    let promote = Request::ChangeMembers(MembersChange::Promote(MemberId(4)));
+    let promote = Request::ChangeMembers(promote(4));
     let result = cluster.query_lagging_member(leader, promote);
     assert_eq!(result, Err(RequestError::LearnerNotReady));
 }
 
 #[test]
 fn lagging_member_lists_leases_granted_via_other_members() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let lagging = other_than(leader);
     cluster.stalled_disks = vec![lagging];
-    let grant = cluster.grant(leader, 77, 60);
-    cluster.response(grant).unwrap();
+    cluster.grant(leader, 77, 60);
     let response = cluster.query_lagging_member(lagging, Request::LeaseLeases);
     assert_eq!(lease_ids(response), [77]);
 }
 
 #[test]
 fn leaderless_member_lists_leases_from_local_state() {
-    let mut cluster = Cluster::new(3);
-    let leader = cluster.leader();
-    let grant = cluster.grant(leader, 77, 60);
-    cluster.response(grant).unwrap();
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    cluster.grant(leader, 77, 60);
     let remaining = other_than(leader);
-    cluster.run_until("the follower applies the grant", |cluster| {
-        cluster.status(remaining).applied == cluster.status(leader).applied
-    });
+    cluster.wait_until_caught_up(remaining);
     cluster.nodes.retain(|id, _| *id == remaining);
     // Query once before the member detects the loss of its leader, and once afterward.
-    let early = cluster.request(remaining, |_| Request::LeaseLeases);
-    assert_eq!(lease_ids(cluster.response(early)), [77]);
+    let early = cluster.call(remaining, Request::LeaseLeases);
+    assert_eq!(lease_ids(early), [77]);
     assert_eq!(cluster.status(remaining).leader, None);
-    let late = cluster.request(remaining, |_| Request::LeaseLeases);
-    assert_eq!(lease_ids(cluster.response(late)), [77]);
+    let late = cluster.call(remaining, Request::LeaseLeases);
+    assert_eq!(lease_ids(late), [77]);
 }
 
 #[test]
 fn stale_leader_does_not_serve_lease_ttls() {
-    let mut cluster = Cluster::new(3);
-    let old = cluster.leader();
-    let grant = cluster.grant(old, 77, 60);
-    cluster.response(grant).unwrap();
+    let (mut cluster, old) = Cluster::with_leader(3);
+    cluster.grant(old, 77, 60);
     let paused = cluster.nodes.remove(&old).unwrap();
-    cluster.run_until("another leader", |cluster| {
-        cluster.nodes.values().any(Node::is_leader)
-    });
-    let next = cluster.leader();
-    let revoke = cluster.propose(next, |request| {
-        request.lease_revoke = Some(pb::LeaseRevokeRequest { id: 77 });
-    });
-    cluster.response(revoke).unwrap();
+    let next = cluster.wait_for_leader();
+    cluster.revoke(next, 77);
     cluster.nodes.insert(old, paused);
-    let late = cluster.request(old, |_| time_to_live(77));
+    let late = cluster.request(old, time_to_live(77));
     cluster.flush(old);
     assert!(
         cluster.nodes[&old].is_leader(),
@@ -141,26 +117,22 @@ fn stale_leader_does_not_serve_lease_ttls() {
 
 #[test]
 fn removed_leader_serves_no_reads_when_one_voter_remains() {
-    let mut cluster = Cluster::new(2);
+    let (mut cluster, leader) = Cluster::with_leader(2);
     cluster.connect_all();
-    let leader = cluster.leader();
     let remaining = 3 - leader;
     cluster.change_members(leader, add(3, true)).unwrap();
     cluster.join(3);
     // Stall the learner's disk, so that it does not apply the leader's removal.
     cluster.stalled_disks = vec![3];
     cluster.remove_leader_without_transfer(leader);
-    cluster.run_until("the last voter leads", |cluster| {
-        cluster.nodes[&remaining].is_leader()
-    });
+    cluster.wait_until_leads(remaining);
     cluster.partitioned = vec![remaining];
-    let put = cluster.put(remaining, "key", "new");
-    cluster.response(put).unwrap();
+    cluster.put(remaining, "key", "new").unwrap();
     assert_eq!(cluster.status(3).leader, Some(MemberId(leader)));
-    let read = cluster.request(3, |_| Request::ReadIndex);
-    (0..10).for_each(|_| cluster.step());
+    let read = cluster.request(3, Request::ReadIndex);
+    cluster.run_steps(10);
     cluster.resume_disks();
-    (0..10).for_each(|_| cluster.step());
+    cluster.run_steps(10);
     assert!(
         !cluster.responses.contains_key(&read),
         "a removed leader confirmed the read"

@@ -1,7 +1,7 @@
 //! Tests snapshot transfer to followers that need entries which the leader has purged.
 
 use quorate_core::auth::Identity;
-use quorate_core::boundary::{Input, MembersChange, Request, Response};
+use quorate_core::boundary::{Input, Request};
 use quorate_core::lease;
 use quorate_core::node::Recovered;
 use quorate_core::types::Revision;
@@ -10,45 +10,27 @@ use quorate_core::{Index, LeaseId, MemberId, RequestError};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::{etcdserverpb as pb, raftpb};
 
-use super::cluster::{Cluster, TICK, member};
+use super::cluster::{Cluster, TICK};
+use super::members::add;
 
 impl Cluster {
     /// Writes `puts` keys, then checkpoints every running member so that it purges its WAL. Returns
     /// the highest checkpoint index.
     pub(super) fn purge(&mut self, puts: u64) -> Index {
-        for number in 0..puts {
-            let leader = self.leader();
-            let ticket = self.put(leader, &format!("key{number}"), "value");
-            self.response(ticket).unwrap();
-        }
-        let mut purged = Index(0);
-        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            let ticket = self.request(id, |_| Request::Checkpoint);
-            match self.response(ticket) {
-                Ok(Response::Checkpointed(index)) => purged = purged.max(index),
-                other => panic!("expected a checkpoint: {other:?}"),
-            }
-        }
+        self.put_keys(puts, "value");
+        let checkpoints = self.ids().into_iter().map(|id| self.checkpoint(id));
+        let purged = checkpoints.max().unwrap();
         self.step();
         purged
     }
 
     /// Returns a cluster and the ID of a stopped follower that is too far behind to catch up from
     /// the WAL.
-    fn with_follower_needing_snapshot(size: u64) -> (Self, u64) {
-        let mut cluster = Self::new(size);
+    fn with_follower_needing_snapshot() -> (Self, u64) {
+        let mut cluster = Self::new(3);
         cluster.log_bytes_in_memory_max = 1000;
-        for id in 1..=size {
-            cluster.restart(id);
-        }
-        cluster.run_until("a leader", |cluster| {
-            cluster
-                .nodes
-                .values()
-                .any(quorate_core::node::Node::is_leader)
-        });
-        let leader = cluster.leader();
-        let follower = if leader == 1 { 2 } else { 1 };
+        cluster.restart_all();
+        let follower = cluster.follower();
         cluster.nodes.remove(&follower);
         cluster.purge(30);
         (cluster, follower)
@@ -56,28 +38,21 @@ impl Cluster {
 
     fn catch_up(&mut self, id: u64) {
         let leader = self.leader();
-        let applied = self.status(leader).applied;
-        self.run_until("the member catches up", |cluster| {
-            cluster.status(id).applied >= applied
-        });
-        let (follower_view, leader_view) = (self.nodes[&id].view(), self.nodes[&leader].view());
-        assert_eq!(
-            follower_view.hash_kv(Revision(0)).unwrap().hash,
-            leader_view.hash_kv(Revision(0)).unwrap().hash
-        );
+        self.wait_until_caught_up(id);
+        let hash = |id| self.nodes[&id].view().hash_kv(Revision(0)).unwrap().hash;
+        assert_eq!(hash(id), hash(leader));
     }
 }
 
 #[test]
 fn follower_behind_the_purged_wal_receives_a_snapshot() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     cluster.restart(follower);
     cluster.catch_up(follower);
     assert_eq!(cluster.snapshots.len(), 1, "{:?}", cluster.snapshots);
     assert_eq!(cluster.snapshots[0].0, follower);
     assert_eq!(cluster.discarded_snapshots, 0);
-    let ticket = cluster.put(follower, "after", "all");
-    cluster.response(ticket).unwrap();
+    cluster.put(follower, "after", "all").unwrap();
     assert_eq!(cluster.read(follower, "after").as_deref(), Some("all"));
     cluster.restart(follower);
     cluster.catch_up(follower);
@@ -91,15 +66,10 @@ fn follower_behind_the_purged_wal_receives_a_snapshot() {
 #[test]
 fn snapshot_term_never_exceeds_the_senders_term() {
     // `Cluster::send_snapshot` asserts this property for every snapshot.
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     for round in 1..=3 {
         let leader = cluster.leader();
-        let next = MemberId(6 - leader - follower);
-        let transfer = cluster.request(leader, |_| Request::TransferLeader(Some(next)));
-        assert_eq!(
-            cluster.response(transfer),
-            Ok(Response::LeaderTransferred(next))
-        );
+        cluster.assert_transfers(leader, 6 - leader - follower);
         cluster.purge(30);
         cluster.restart(follower);
         cluster.catch_up(follower);
@@ -110,45 +80,38 @@ fn snapshot_term_never_exceeds_the_senders_term() {
 
 #[test]
 fn lease_permissions_apply_right_after_snapshot_install() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     let leader = cluster.leader();
-    let grant = cluster.grant(leader, 77, 600);
-    cluster.response(grant).unwrap();
-    super::put_leased_key(&mut cluster, leader);
-    let mut apply = |fill: &dyn Fn(&mut pb::InternalRaftRequest)| {
-        let ticket = cluster.propose(leader, |request| fill(request));
-        cluster.response(ticket).unwrap();
-    };
+    cluster.grant(leader, 77, 600);
+    super::leases::put_leased_key(&mut cluster, leader);
     for name in ["root", "alice"] {
         let add = pb::AuthUserAddRequest {
             name: name.into(),
             options: Some(UserAddOptions { no_password: true }),
             ..Default::default()
         };
-        apply(&|request| request.auth_user_add = Some(add.clone()));
+        cluster.apply(leader, |request| request.auth_user_add = Some(add));
     }
     let grant = pb::AuthUserGrantRoleRequest {
         user: "root".into(),
         role: "root".into(),
     };
-    apply(&|request| request.auth_user_grant_role = Some(grant.clone()));
-    apply(&|request| request.auth_enable = Some(pb::AuthEnableRequest {}));
+    cluster.apply(leader, |request| request.auth_user_grant_role = Some(grant));
+    cluster.apply(leader, |request| {
+        request.auth_enable = Some(pb::AuthEnableRequest {})
+    });
     cluster.purge(0);
     cluster.restart(follower);
     cluster.run_until("the snapshot", |cluster| !cluster.snapshots.is_empty());
     cluster.catch_up(follower);
     let mut may_renew = |user: &str| {
-        let identity = Identity {
+        let who = Identity {
             user: user.into(),
             revision: u64::MAX,
         };
         let (id, writes) = (Some(LeaseId(77)), true);
-        let ticket = cluster.request(follower, |_| Request::PermitLease {
-            who: identity,
-            id,
-            writes,
-        });
-        cluster.response(ticket).map(drop)
+        let permit = Request::PermitLease { who, id, writes };
+        cluster.call(follower, permit).map(drop)
     };
     assert_eq!(may_renew("alice"), Err(RequestError::PermissionDenied));
     assert_eq!(may_renew("root"), Ok(()));
@@ -156,57 +119,36 @@ fn lease_permissions_apply_right_after_snapshot_install() {
 
 #[test]
 fn an_installed_snapshot_is_not_acknowledged_before_it_is_durable() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     let leader = cluster.leader();
     cluster.stalled_disks = vec![follower];
     cluster.restart(follower);
-    cluster
-        .nodes
-        .retain(|id, _| [leader, follower].contains(id));
+    cluster.nodes.remove(&(6 - leader - follower));
     cluster.run_until("the snapshot", |cluster| !cluster.snapshots.is_empty());
-    let ticket = cluster.put(leader, "needs", "both");
-    for _ in 0..300 {
-        cluster.step();
-    }
+    let ticket = cluster.start_put(leader, "needs", "both");
+    cluster.run_steps(300);
     assert!(
         !cluster.responses.contains_key(&ticket),
         "the write committed before the follower's snapshot was durable"
     );
     cluster.resume_disks();
-    assert!(cluster.run_until_response(ticket));
-}
-
-impl Cluster {
-    fn run_until_response(&mut self, ticket: u64) -> bool {
-        self.run_until("a response", |cluster| {
-            cluster.responses.contains_key(&ticket)
-        });
-        true
-    }
+    cluster.response(ticket).unwrap();
 }
 
 #[test]
 fn pending_physical_compaction_completes_on_snapshot_install() {
     let mut cluster = Cluster::new(3);
     cluster.log_bytes_in_memory_max = 1_000;
-    for id in 1..=3 {
-        cluster.restart(id);
-    }
-    cluster.run_until("a leader", |cluster| {
-        let mut nodes = cluster.nodes.values();
-        nodes.any(quorate_core::node::Node::is_leader)
-    });
-    let leader = cluster.leader();
+    let leader = cluster.restart_all();
     let follower = leader % 3 + 1;
     for value in ["old", "new"] {
-        let put = cluster.put(follower, "key", value);
-        cluster.response(put).unwrap();
+        cluster.put(follower, "key", value).unwrap();
     }
     // Pin the follower's store, so that the physical compaction cannot finish.
     let view = cluster.nodes[&follower].view();
     let reader = view.pin();
-    let compaction = cluster.compact(follower, view.revision().0, true);
-    (0..100).for_each(|_| cluster.step());
+    let compaction = cluster.start_compaction(follower, view.revision().0, true);
+    cluster.run_steps(100);
     assert!(!cluster.responses.contains_key(&compaction));
     // Pause the follower until it needs a snapshot.
     let paused = cluster.nodes.remove(&follower).unwrap();
@@ -220,7 +162,7 @@ fn pending_physical_compaction_completes_on_snapshot_install() {
 
 #[test]
 fn crash_between_snapshot_install_and_wal_record_is_recovered() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     let before = cluster.disks[&follower].clone();
     cluster.restart(follower);
     cluster.catch_up(follower);
@@ -229,11 +171,8 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
     // written.
     let mut disk = before;
     disk.files = cluster.disks[&follower].files.clone();
-    assert!(
-        disk.snapshot_record
-            .as_ref()
-            .is_none_or(|record| record.index.0 < index)
-    );
+    let record = disk.snapshot_record.as_ref();
+    assert!(record.is_none_or(|record| record.index.0 < index));
     cluster.disks.insert(follower, disk);
     cluster.restart(follower);
     assert_eq!(
@@ -246,7 +185,7 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
 
 #[test]
 fn lost_snapshot_is_sent_again() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     // Raft messages still arrive, so the leader learns that the follower needs a snapshot, but the
     // first two transfers fail.
     cluster.lost_snapshots = 2;
@@ -260,17 +199,9 @@ fn lost_snapshot_is_sent_again() {
 fn new_member_receives_a_snapshot_that_includes_it() {
     let mut cluster = Cluster::new(1);
     cluster.log_bytes_in_memory_max = 1000;
-    cluster.restart(1);
-    cluster.run_until("the member becomes leader", |cluster| {
-        cluster.nodes[&1].is_leader()
-    });
+    cluster.restart_all();
     let purged = cluster.purge(30);
-    let mut learner = member(2);
-    learner.name.clear();
-    learner.is_learner = true;
-    cluster
-        .change_members(1, MembersChange::Add(learner))
-        .unwrap();
+    cluster.change_members(1, add(2, true)).unwrap();
     cluster.disks.entry(2).or_default();
     cluster.start(2, Recovered::joining(lease::Config::default()));
     cluster.catch_up(2);
@@ -280,16 +211,12 @@ fn new_member_receives_a_snapshot_that_includes_it() {
         "the older checkpoint does not include the new member"
     );
     assert!(cluster.status(2).is_learner);
-    while cluster.change_members(1, MembersChange::Promote(MemberId(2)))
-        == Err(RequestError::LearnerNotReady)
-    {
-        cluster.step();
-    }
+    cluster.promote_when_ready(2);
 }
 
 #[test]
 fn watches_continue_across_a_snapshot_without_gaps() {
-    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     cluster.partitioned = vec![follower];
     cluster.restart(follower);
     let mut hub = Hub::new(HubConfig {
@@ -316,12 +243,8 @@ fn watches_continue_across_a_snapshot_without_gaps() {
     let mut revisions = Vec::new();
     while let Some(response) = hub.next(stream, &view) {
         assert!(!response.canceled, "{response:?}");
-        revisions.extend(
-            response
-                .events
-                .iter()
-                .map(|event| event.kv.as_ref().unwrap().mod_revision),
-        );
+        let events = response.events.iter();
+        revisions.extend(events.map(|event| event.kv.as_ref().unwrap().mod_revision));
     }
     let expected: Vec<_> = (start + 1..=start + 30).collect();
     assert_eq!(revisions, expected);
@@ -329,37 +252,16 @@ fn watches_continue_across_a_snapshot_without_gaps() {
 
 #[test]
 fn snapshot_replaces_the_active_alarms() {
-    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
-    let set = |cluster: &mut Cluster, action: pb::alarm_request::AlarmAction, member_id| {
-        let leader = cluster.leader();
-        let alarm = pb::AlarmRequest {
-            action: action as i32,
-            member_id,
-            alarm: pb::AlarmType::Nospace as i32,
-        };
-        let ticket = cluster.propose(leader, |request| request.alarm = Some(alarm));
-        cluster.response(ticket).unwrap();
-    };
     let mut cluster = Cluster::new(3);
-    set(&mut cluster, Activate, 7);
+    cluster.set_no_space(cluster.leader(), 7, true);
     let follower = cluster.leader() % 3 + 1;
-    cluster.run_until("the follower applies the alarm", |cluster| {
-        cluster.status(follower).alarms.len() == 1
-    });
+    cluster.run_until("the alarm", |it| it.status(follower).alarms.len() == 1);
     cluster.log_bytes_in_memory_max = 1000;
     cluster.nodes.remove(&follower);
-    for id in [follower % 3 + 1, (follower + 1) % 3 + 1] {
-        cluster.restart(id);
-    }
-    cluster.run_until("a leader", |cluster| {
-        cluster
-            .nodes
-            .values()
-            .any(quorate_core::node::Node::is_leader)
-    });
-    set(&mut cluster, Deactivate, 7);
+    cluster.restart_all();
+    cluster.set_no_space(cluster.leader(), 7, false);
     cluster.purge(30);
-    set(&mut cluster, Activate, 8);
+    cluster.set_no_space(cluster.leader(), 8, true);
     cluster.purge(0);
     cluster.restart(follower);
     cluster.catch_up(follower);
@@ -367,8 +269,8 @@ fn snapshot_replaces_the_active_alarms() {
     let alarms = cluster.status(follower).alarms;
     let members: Vec<_> = alarms.iter().map(|alarm| alarm.member_id).collect();
     assert_eq!(members, [8]);
-    let ticket = cluster.put(follower, "key", "value");
-    assert_eq!(cluster.response(ticket), Err(RequestError::NoSpace));
+    let put = cluster.put(follower, "key", "value");
+    assert_eq!(put, Err(RequestError::NoSpace));
 }
 
 #[test]
@@ -376,21 +278,14 @@ fn campaign_right_after_restart_needs_no_purged_entries() {
     let mut cluster = Cluster::new(3);
     cluster.purge(30);
     let leader = cluster.leader();
-    let candidate = if leader == 1 { 2 } else { 1 };
-    let put = cluster.put(candidate, "after", "the purge");
-    cluster.response(put).unwrap();
+    let candidate = cluster.follower();
+    cluster.put(candidate, "after", "the purge").unwrap();
     // Simulate a crash after the next checkpoint file was written, but before its WAL record.
     let mut disk = cluster.disks[&candidate].clone();
-    let checkpoint = cluster.request(candidate, |_| Request::Checkpoint);
-    let Ok(Response::Checkpointed(index)) = cluster.response(checkpoint) else {
-        panic!("expected a checkpoint")
-    };
+    let index = cluster.checkpoint(candidate);
     disk.files = cluster.disks[&candidate].files.clone();
-    assert!(
-        disk.snapshot_record
-            .as_ref()
-            .is_some_and(|record| record.index < index)
-    );
+    let record = disk.snapshot_record.as_ref();
+    assert!(record.is_some_and(|record| record.index < index));
     cluster.disks.insert(candidate, disk);
     cluster.restart(candidate);
     assert_eq!(cluster.status(candidate).applied, index);
@@ -403,9 +298,6 @@ fn campaign_right_after_restart_needs_no_purged_entries() {
     };
     let from = MemberId(leader);
     cluster.handle(candidate, Input::Receive { from, message });
-    cluster.run_until("the member becomes leader", |cluster| {
-        cluster.nodes[&candidate].is_leader()
-    });
-    let put = cluster.put(candidate, "after", "all");
-    cluster.response(put).unwrap();
+    cluster.wait_until_leads(candidate);
+    cluster.put(candidate, "after", "all").unwrap();
 }

@@ -1,8 +1,6 @@
 //! Tests the replay of v2 API entries from an old etcd WAL. Entries that have no effect are
 //! skipped. Any other v2 entry stops the member with an error that gives its index and a remedy.
 
-use std::io::Read as _;
-
 use bytes::Bytes;
 use quorate_core::Index;
 use quorate_core::testing::TestDisk;
@@ -10,6 +8,7 @@ use quorate_core::wal;
 use quorate_proto::raftpb::Entry;
 
 use super::cluster::{Cluster, Disk};
+use super::migration::{SEGMENT, gunzip};
 
 /// A WAL from a real etcd 3.5.1: the member's attributes and the cluster version, then twenty puts
 /// of `k<n>` and one delete.
@@ -33,9 +32,8 @@ fn v2_request(method: &str, path: &str) -> Vec<u8> {
 /// more put. Returns the cluster and the index of that entry.
 fn restarted_with(data: Vec<u8>) -> (Cluster, u64) {
     let mut cluster = Cluster::new(1);
-    let ticket = cluster.put(1, "key", "value");
-    cluster.response(ticket).unwrap();
-    let disk = cluster.disks.get_mut(&1).unwrap();
+    cluster.put(1, "key", "value").unwrap();
+    let disk = cluster.disk(1);
     let index = disk.entries.last_key_value().unwrap().0 + 1;
     let last = disk.entries[&(index - 1)].clone();
     let term = disk.hard_state.term;
@@ -56,27 +54,16 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
     // etcd 2 wrote the request directly, and etcd 3 wrapped it in an `InternalRaftRequest`.
     let put = v2_request("PUT", "/1/foo");
     let wrapped = [vec![1 << 3, 77], field(2, &put)].concat();
+    let invalid = "the entry is not a valid request";
     for (data, expected) in [
-        (put, "the entry is not a valid request"),
-        (
-            v2_request("DELETE", "/0/members/1/attributes"),
-            "the entry is not a valid request",
-        ),
-        (
-            v2_request("PUT", "/0/members/1/version"),
-            "the entry is not a valid request",
-        ),
+        (put, invalid),
+        (v2_request("DELETE", "/0/members/1/attributes"), invalid),
+        (v2_request("PUT", "/0/members/1/version"), invalid),
         (wrapped, "request 4d has an unknown type"),
     ] {
         let (mut cluster, index) = restarted_with(data);
-        let before = (
-            cluster.disks[&1].entries.clone(),
-            cluster.disks[&1].hard_state,
-        );
-        cluster.run_until("the member exits", |cluster| {
-            cluster.stopped.contains_key(&1)
-        });
-        let reason = &cluster.stopped[&1];
+        let before = cluster.disks[&1].clone();
+        let reason = cluster.wait_for_exit(1);
         for part in [
             format!("cannot apply the Raft log entry at index {index}"),
             expected.to_owned(),
@@ -84,13 +71,10 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
         ] {
             assert!(reason.contains(&part), "{reason}");
         }
-        assert_eq!(
-            cluster.nodes[&1].view().revision().0,
-            2,
-            "only the first put is applied"
-        );
+        assert_eq!(cluster.status(1).revision.0, 2, "one put is applied");
         let disk = &cluster.disks[&1];
-        assert_eq!((disk.entries.clone(), disk.hard_state), before);
+        assert_eq!(disk.entries, before.entries);
+        assert_eq!(disk.hard_state, before.hard_state);
     }
 }
 
@@ -98,14 +82,8 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
 fn names_and_versions_that_etcd_before_3_6_wrote_are_skipped() {
     for path in ["/0/members/8e9e05c52164694d/attributes", "/0/version"] {
         let (mut cluster, _) = restarted_with(v2_request("PUT", path));
-        cluster.run_until("the member has published itself", |cluster| {
-            cluster.nodes[&1].status().is_published
-        });
-        assert_eq!(
-            cluster.nodes[&1].view().revision().0,
-            3,
-            "both puts are applied"
-        );
+        cluster.wait_until_published(1);
+        assert_eq!(cluster.status(1).revision.0, 3, "both puts are applied");
         assert_eq!(cluster.status(1).members[0].name, "m1");
     }
 }
@@ -124,23 +102,14 @@ fn health_probes_and_v2_expirations_are_skipped() {
         ];
         let (mut cluster, _) = restarted_with(request.concat());
         assert_eq!(cluster.read(1, "key").as_deref(), Some("value"));
-        assert_eq!(
-            cluster.nodes[&1].view().revision().0,
-            3,
-            "both puts are applied"
-        );
+        assert_eq!(cluster.status(1).revision.0, 3, "both puts are applied");
     }
 }
 
 #[test]
 fn etcd_3_5_wal_is_replayed_completely() {
-    let mut log = Vec::new();
-    flate2::read::GzDecoder::new(WAL_3_5)
-        .read_to_end(&mut log)
-        .unwrap();
     let files = TestDisk::default();
-    let path = "member/wal/0000000000000000-0000000000000000.wal";
-    files.put(path, &log);
+    files.put(SEGMENT, &gunzip(WAL_3_5));
     let found = wal::recover(files, wal::Options::default()).unwrap();
     let id = found.metadata.member.0;
     let mut cluster = Cluster::new(1);
@@ -151,9 +120,7 @@ fn etcd_3_5_wal_is_replayed_completely() {
     };
     cluster.disks.insert(id, disk);
     cluster.restart(id);
-    cluster.run_until("the member has published itself", |cluster| {
-        cluster.nodes[&id].status().is_published
-    });
+    cluster.wait_until_published(id);
     assert!(cluster.status(id).applied > Index(26));
     assert_eq!(cluster.nodes[&id].view().revision().0, 22);
 }
