@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::compat::corruption::*;
+use crate::member::quorum;
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision};
 
@@ -167,19 +168,13 @@ impl fmt::Display for FindingKind {
 /// not start if any finding [indicates corruption](FindingKind::is_corruption).
 pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
     let findings = peers.iter().filter_map(|peer| {
-        let kind = match &peer.answer {
-            Ok(other) if other.hash.hash == own.hash => return None,
-            Ok(other) if other.hash.compact_revision == own.compact_revision => {
-                FindingKind::OtherHash {
-                    look: CorruptionCheck::Start,
-                    own,
-                    other: other.hash,
-                }
+        let look = CorruptionCheck::Start;
+        let kind = match peer.answer.as_ref().map(|it| it.hash) {
+            Ok(other) if other.hash == own.hash => return None,
+            Ok(other) if other.compact_revision == own.compact_revision => {
+                FindingKind::OtherHash { look, own, other }
             }
-            Ok(other) => FindingKind::OtherCompaction {
-                own,
-                other: other.hash,
-            },
+            Ok(other) => FindingKind::OtherCompaction { own, other },
             Err(error) => FindingKind::Refused(error.clone()),
         };
         let member = peer.member;
@@ -211,13 +206,10 @@ pub fn compare_with_leader(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut record = |member, kind| findings.push(Finding { member, kind });
-    let InitialHash {
-        hash: first,
-        is_telling,
-    } = first;
+    let (first, is_comparable) = (first.hash, first.is_telling);
     let same_rows = second.hash.hash_revision == first.hash_revision
         && second.hash.compact_revision == first.compact_revision;
-    if is_telling && same_rows && second.hash.hash != first.hash {
+    if is_comparable && same_rows && second.hash.hash != first.hash {
         let second = second.hash;
         record(leader, FindingKind::OwnHashChanged { first, second });
     }
@@ -242,7 +234,7 @@ pub fn compare_with_leader(
             );
         }
         let same_rows = compacted == first.compact_revision;
-        if is_telling && same_rows && other.hash.hash != first.hash {
+        if is_comparable && same_rows && other.hash.hash != first.hash {
             let (look, own, other) = (CorruptionCheck::Everything, first, other.hash);
             record(peer.member, FindingKind::OtherHash { look, own, other });
         }
@@ -286,28 +278,19 @@ pub fn compare_compaction(
             CompactionAgreement::Incomplete
         };
     }
-    let members = peers.len() + 1;
-    let quorum = members / 2 + 1;
-    let majority_hash = members_by_hash
-        .iter()
-        .find(|(_, members)| members.len() >= quorum)
-        .map(|(hash, _)| *hash);
-    let Some(majority_hash) = majority_hash else {
+    let is_majority = |members: &Vec<_>| members.len() >= quorum(peers.len() + 1);
+    let majority = members_by_hash
+        .extract_if(.., |_, it| is_majority(it))
+        .next();
+    let Some((_, majority)) = majority else {
         let (member, kind) = (MemberId(0), FindingKind::NoMajority);
         return CompactionAgreement::Broken(vec![Finding { member, kind }]);
     };
-    let own = members_by_hash
-        .remove(&majority_hash)
-        .expect("the majority hash is a key of the map")[0]
-        .1;
+    let (look, (_, own)) = (CorruptionCheck::Compaction, majority[0]);
     let minority = members_by_hash.into_values().flatten();
     let findings = minority.map(|(member, other)| Finding {
         member,
-        kind: FindingKind::OtherHash {
-            look: CorruptionCheck::Compaction,
-            own,
-            other,
-        },
+        kind: FindingKind::OtherHash { look, own, other },
     });
     CompactionAgreement::Broken(findings.collect())
 }
@@ -340,9 +323,7 @@ mod tests {
     }
 
     fn corrupt_members(findings: &[Finding]) -> Vec<u64> {
-        let corrupt = findings
-            .iter()
-            .filter(|finding| finding.kind.is_corruption());
+        let corrupt = findings.iter().filter(|it| it.kind.is_corruption());
         corrupt.map(|finding| finding.member.0).collect()
     }
 

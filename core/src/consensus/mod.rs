@@ -55,6 +55,10 @@ const APPENDS_IN_FLIGHT_MAX: usize = 512;
 /// The size limit for the committed entries that one step returns.
 const COMMITTED_BYTES_PER_STEP_MAX: u64 = 16 << 20;
 
+/// The reason that a `ConfChangeV2` entry cannot be applied.
+pub(crate) const JOINT_CONSENSUS_UNSUPPORTED: &str =
+    "the entry is a ConfChangeV2 (joint consensus), which etcd does not use";
+
 /// The Raft state that WAL recovery found.
 #[derive(Clone, Debug, Default)]
 pub struct LogContents {

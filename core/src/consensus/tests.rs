@@ -85,38 +85,40 @@ impl Consensus {
         out.extend(self.drain());
         out
     }
+}
 
-    /// Makes this member the leader of term 2.
-    fn elect(&mut self) {
-        self.campaign();
-        self.drain();
-        self.written(1);
-        self.deliver(message(MessageType::MsgVoteResp, 2, 2));
-        assert!(self.is_leader());
-    }
+/// Like [`member`], but elected as the leader of term 2.
+fn leader(entries: u64) -> Consensus {
+    let mut leader = member(entries);
+    leader.campaign();
+    leader.drain();
+    leader.written(1);
+    leader.deliver(message(MessageType::MsgVoteResp, 2, 2));
+    assert!(leader.is_leader());
+    leader
 }
 
 /// Returns the (type, index) of each message sent to `receiver`.
 fn sent(out: &[Output], receiver: u64) -> Vec<(MessageType, u64)> {
-    let sent = out.iter().filter_map(|output| match output {
-        Output::Send { to, message } if to.0 == receiver => {
-            Some((message.kind().unwrap(), message.index))
-        }
+    let sent = messages(out).filter(|message| message.to == receiver);
+    sent.map(|it| (it.kind().unwrap(), it.index)).collect()
+}
+
+fn messages(out: &[Output]) -> impl Iterator<Item = &Message> {
+    out.iter().filter_map(|output| match output {
+        Output::Send { message, .. } => Some(message),
         _ => None,
-    });
-    sent.collect()
+    })
 }
 
 #[test]
 fn stale_rejection_does_not_resend_acknowledged_entries() {
-    let mut leader = member(10);
-    leader.elect();
+    let mut leader = leader(10);
     let rejection = Message {
-        index: 10,
         log_term: 1,
         reject: true,
         reject_hint: 4,
-        ..message(MessageType::MsgAppResp, 2, 2)
+        ..acknowledgment(2, 10)
     };
     let resent = leader.deliver(rejection.clone());
     assert_eq!(sent(&resent, 2), [(MessageType::MsgApp, 4)]);
@@ -136,8 +138,7 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
 /// index, and the follower acknowledges entries that it never stored (raft-rs#599).
 #[test]
 fn the_entries_of_an_append_always_follow_its_previous_index() {
-    let mut leader = member(10);
-    leader.elect();
+    let mut leader = leader(10);
     leader.deliver(acknowledgment(2, 4));
     // Before the next `Ready`: a heartbeat response queues an empty append, then a rejection
     // makes the leader send older entries again.
@@ -149,14 +150,10 @@ fn the_entries_of_an_append_always_follow_its_previous_index() {
     for message in [message(MessageType::MsgHeartbeatResp, 2, 2), rejection] {
         leader.receive(message).unwrap();
     }
-    let appends: Vec<_> = (leader.drain().into_iter())
-        .filter_map(|output| match output {
-            Output::Send { message, .. } if message.kind() == Ok(MessageType::MsgApp) => {
-                Some((message.index, message.entries.first().map(|it| it.index)))
-            }
-            _ => None,
-        })
-        .collect();
+    let out = leader.drain();
+    let appends = messages(&out).filter(|it| it.kind() == Ok(MessageType::MsgApp));
+    let first_entry = |append: &Message| append.entries.first().map(|entry| entry.index);
+    let appends: Vec<_> = appends.map(|it| (it.index, first_entry(it))).collect();
     assert_eq!(appends, [(11, None), (4, Some(5))]);
 }
 
@@ -183,8 +180,7 @@ fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_dur
 
 #[test]
 fn append_response_at_index_0_does_not_end_probing() {
-    let mut leader = member(10);
-    leader.elect();
+    let mut leader = leader(10);
     // A member sends this empty response to a leader of an earlier term.
     leader.deliver(message(MessageType::MsgAppResp, 2, 2));
     let progress = leader.raw.raft.prs().get(2).unwrap();
@@ -244,19 +240,13 @@ fn confirmed(member: &mut Consensus) -> (Vec<Bytes>, Vec<Bytes>) {
     while let Some(progress) = member.step(&mut out) {
         reads.extend(progress.reads.into_iter().map(|(context, _)| context));
     }
-    let contexts = out.iter().filter_map(|output| match output {
-        Output::Send { message, .. } if message.kind() == Ok(MessageType::MsgHeartbeat) => {
-            Some(message.context.clone())
-        }
-        _ => None,
-    });
-    (reads, contexts.collect())
+    let heartbeats = messages(&out).filter(|it| it.kind() == Ok(MessageType::MsgHeartbeat));
+    (reads, heartbeats.map(|it| it.context.clone()).collect())
 }
 
 #[test]
 fn duplicated_read_index_request_does_not_confirm_later_reads() {
-    let mut leader = member(10);
-    leader.elect();
+    let mut leader = leader(10);
     leader.written(2);
     leader.deliver(acknowledgment(2, 11));
     assert!(leader.has_committed_in_term());
@@ -271,11 +261,8 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
         ..message(MessageType::MsgHeartbeatResp, from, 2)
     };
     let outputs = leader.deliver(response(3, &rounds[0]));
-    let follower_entry = outputs.iter().find_map(|output| match output {
-        Output::Send { to, message } if to.0 == 2 => message.entries.first(),
-        _ => None,
-    });
-    assert_eq!(follower_entry.unwrap().payload(), &b"first"[..]);
+    let to_follower = messages(&outputs).find(|it| it.to == 2 && !it.entries.is_empty());
+    assert_eq!(to_follower.unwrap().entries[0].payload(), &b"first"[..]);
 
     leader.read_index(b"second".to_vec());
     leader.receive(request).unwrap();
@@ -289,16 +276,12 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
 
 #[test]
 fn commit_index_is_piggybacked_unless_a_follower_waits() {
-    let mut leader = member(1);
-    leader.elect();
+    let mut leader = leader(1);
     // Returns the (receiver, entry count, commit index) of each message sent.
     let notified = |leader: &mut Consensus, now: Time| {
         leader.notify_commit(now);
-        let out = leader.drain().into_iter();
-        let notified = out.filter_map(|output| match output {
-            Output::Send { to, message } => Some((to.0, message.entries.len(), message.commit)),
-            _ => None,
-        });
+        let out = leader.drain();
+        let notified = messages(&out).map(|it| (it.to, it.entries.len(), it.commit));
         let mut notified: Vec<_> = notified.collect();
         notified.sort_unstable();
         notified

@@ -96,12 +96,8 @@ pub struct Membership {
 impl Membership {
     /// Rebuilds the membership from a checkpoint's records.
     pub fn restore(members: Vec<MemberRecord>, removed: Vec<MemberId>) -> Self {
-        let members = members
-            .into_iter()
-            .map(|member| (member.id, member))
-            .collect();
         Self {
-            members,
+            members: members.into_iter().map(|it| (it.id, it)).collect(),
             removed: removed.into_iter().collect(),
         }
     }
@@ -134,10 +130,7 @@ impl Membership {
     /// Returns the voters and learners as a Raft configuration.
     pub fn conf_state(&self) -> ConfState {
         let ids_where_learner = |learner: bool| {
-            let ids = self
-                .members
-                .values()
-                .filter(move |member| member.is_learner == learner);
+            let ids = self.members().filter(|it| it.is_learner == learner);
             ids.map(|member| member.id.0).collect::<Vec<_>>()
         };
         ConfState::simple(ids_where_learner(false), ids_where_learner(true))
@@ -217,10 +210,8 @@ impl Membership {
     }
 
     fn promote(&mut self, id: MemberId) -> Result<(), RequestError> {
-        let member = self
-            .members
-            .get_mut(&id)
-            .ok_or(RequestError::MemberNotFound)?;
+        let member = self.members.get_mut(&id);
+        let member = member.ok_or(RequestError::MemberNotFound)?;
         if !member.is_learner {
             return Err(RequestError::MemberNotLearner);
         }
@@ -233,11 +224,7 @@ impl Membership {
             return Err(RequestError::MemberExist);
         }
         self.check_urls_are_free(&member.peer_urls, None)?;
-        let learners = self
-            .members
-            .values()
-            .filter(|member| member.is_learner)
-            .count();
+        let learners = self.members().filter(|it| it.is_learner).count();
         if member.is_learner && learners >= learners_max {
             return Err(RequestError::TooManyLearners);
         }
@@ -250,10 +237,7 @@ impl Membership {
         urls: &[String],
         except: Option<MemberId>,
     ) -> Result<(), RequestError> {
-        let mut others = self
-            .members
-            .values()
-            .filter(|member| Some(member.id) != except);
+        let mut others = self.members().filter(|it| Some(it.id) != except);
         if others.any(|member| member.peer_urls.iter().any(|url| urls.contains(url))) {
             return Err(RequestError::PeerURLExist);
         }
@@ -375,14 +359,10 @@ mod tests {
         let remove = ConfChange::new(0, ConfChangeType::ConfChangeRemoveNode, 2, Bytes::new());
         membership.apply(&remove, 1).unwrap();
         assert!(membership.is_removed(MemberId(2)));
-        assert_eq!(
-            membership.apply(&add(2, "http://c", false), 1),
-            Err(RequestError::MemberNotFound)
-        );
-        assert_eq!(
-            membership.apply(&remove, 1),
-            Err(RequestError::MemberNotFound)
-        );
+        for change in [add(2, "http://c", false), remove] {
+            let result = membership.apply(&change, 1);
+            assert_eq!(result, Err(RequestError::MemberNotFound));
+        }
     }
 
     #[test]
@@ -391,31 +371,15 @@ mod tests {
         membership.apply(&add(1, "http://a", false), 1).unwrap();
         membership.apply(&add(3, "http://l", true), 1).unwrap();
         let before = membership.clone();
-        assert_eq!(
-            membership.apply(&add(1, "http://x", false), 1),
-            Err(RequestError::MemberExist)
-        );
-        assert_eq!(
-            membership.apply(&add(2, "http://a", false), 1),
-            Err(RequestError::PeerURLExist)
-        );
-        assert_eq!(
-            membership.apply(&add(4, "http://y", true), 1),
-            Err(RequestError::TooManyLearners)
-        );
-        let promote = |id| {
-            let context = format!(r#"{{"id":{id},"peerURLs":null,"isPromote":true}}"#);
-            ConfChange::new(
-                0,
-                ConfChangeType::ConfChangeAddNode,
-                id,
-                Bytes::from(context),
-            )
-        };
-        assert_eq!(
-            membership.apply(&promote(1), 1),
-            Err(RequestError::MemberNotLearner)
-        );
+        let promote = |id| conf_change(0, &MembersChange::Promote(MemberId(id)));
+        for (change, error) in [
+            (add(1, "http://x", false), RequestError::MemberExist),
+            (add(2, "http://a", false), RequestError::PeerURLExist),
+            (add(4, "http://y", true), RequestError::TooManyLearners),
+            (promote(1), RequestError::MemberNotLearner),
+        ] {
+            assert_eq!(membership.apply(&change, 1), Err(error));
+        }
         assert_eq!(membership, before);
         membership.apply(&promote(3), 1).unwrap();
         assert_eq!(membership.conf_state().voters, [1, 3]);

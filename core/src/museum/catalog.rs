@@ -124,11 +124,7 @@ mod tests {
         };
         assert_eq!(with_trigger_limit(2, run), ((2, false), vec![1, 2]));
         assert_eq!(with_trigger_limit(usize::MAX, run).0, (4, true));
-        assert_eq!(
-            run(),
-            (4, true),
-            "the limit applies only inside with_strikes"
-        );
+        assert_eq!(run(), (4, true), "the limit has ended");
         inject(None);
     }
 }

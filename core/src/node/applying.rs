@@ -9,7 +9,7 @@ use super::{Node, measure, versions};
 use crate::apply::kv::ResponseMode;
 use crate::apply::{ApplyError, ApplyResult, entry};
 use crate::boundary::{Output, Response};
-use crate::consensus;
+use crate::consensus::{self, JOINT_CONSENSUS_UNSUPPORTED};
 use crate::error::RequestError;
 use crate::member::is_removal_of;
 use crate::member::version::major_minor;
@@ -119,9 +119,7 @@ impl Node {
                     })?;
                 self.apply_conf_change(change).map_err(fail)
             }
-            eraftpb::EntryType::EntryConfChangeV2 => Err(fail(
-                "the entry is a ConfChangeV2 (joint consensus), which etcd does not use".into(),
-            )),
+            eraftpb::EntryType::EntryConfChangeV2 => Err(fail(JOINT_CONSENSUS_UNSUPPORTED.into())),
         }
     }
 

@@ -37,7 +37,7 @@ use crate::disk::{Disk, DiskError, DiskFile, remove_on_error};
 use crate::member::bootstrap_change;
 use crate::mvcc::{self, Row};
 use crate::replica::{self, OpenError};
-use crate::types::{Index, MemberId, Revision, Term, WriteNumber};
+use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::{self, Metadata, Wal, WalError};
 
 pub use crate::compat::offline::*;
@@ -328,28 +328,26 @@ fn write_initial_wal<D: Disk + Clone>(
     let entries = apply::bootstrap_entries(&changes);
     let commit = entries.len() as u64;
     let first = members.first().expect("the plan has at least one member");
-    let write = |number, entries, hard_state, snapshot| Write {
-        number: WriteNumber(number),
-        entries,
-        hard_state,
-        install: None,
-        snapshot,
-        purge_before: None,
-        must_sync: true,
-    };
     let hard_state = HardState {
         term: FIRST_TERM,
         vote: first.id.0,
         commit,
     };
-    log.append(&write(1, entries, Some(hard_state), None))?;
+    log.append(&Write {
+        entries,
+        hard_state: Some(hard_state),
+        ..Write::default()
+    })?;
     log.sync()?;
     let record = SnapshotRecord {
         index: Index(commit),
         term: Term(FIRST_TERM),
         conf_state,
     };
-    log.append(&write(2, Vec::new(), None, Some(record)))?;
+    log.append(&Write {
+        snapshot: Some(record),
+        ..Write::default()
+    })?;
     log.sync()?;
     drop(log);
     // Newest first: the segment with the snapshot record is the one that makes the WAL valid.
@@ -390,13 +388,10 @@ pub struct StorageFormat {
 pub fn storage_format<D: Disk>(disk: &mut D) -> Result<StorageFormat, OfflineError> {
     let db = Database::open(disk.open(DATABASE)?.read()?)?;
     let mut meta = meta(&db)?;
+    let (term, version) = (meta.remove(TERM), meta.remove(STORAGE_VERSION));
     Ok(StorageFormat {
-        has_term: meta
-            .remove(TERM)
-            .is_some_and(|term| term.iter().any(|byte| *byte != 0)),
-        storage_version: meta
-            .remove(STORAGE_VERSION)
-            .map(|version| text(Some(version))),
+        has_term: term.is_some_and(|term| term.iter().any(|byte| *byte != 0)),
+        storage_version: version.map(|version| text(Some(version))),
     })
 }
 
@@ -423,10 +418,7 @@ pub fn reconcile_membership<D: Disk + Clone>(
     disk: &mut D,
     log: &wal::Options,
 ) -> Result<Option<Reconciliation>, OfflineError> {
-    let preflight_result = replica::preflight(disk, log)?;
-    let Some(reconciled) =
-        preflight_result.and_then(|preflight_result| preflight_result.reconciled)
-    else {
+    let Some(reconciled) = replica::preflight(disk, log)?.and_then(|it| it.reconciled) else {
         return Ok(None);
     };
     if reconciled.report.is_file_stale {

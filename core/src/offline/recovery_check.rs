@@ -6,6 +6,7 @@
 //! dead member.
 
 use super::DiskSummary;
+use crate::member::quorum;
 use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::Metadata;
 
@@ -105,7 +106,7 @@ pub fn check_recovery(
     }
 
     let voters = summary.members.iter().filter(|member| !member.is_learner);
-    let quorum = voters.clone().count() / 2 + 1;
+    let quorum = quorum(voters.clone().count());
     let is_available =
         |id: MemberId| id == summary.own.member || running.iter().any(|(other, _)| *other == id);
     let available = voters.filter(|voter| is_available(voter.id)).count();

@@ -8,6 +8,7 @@ use super::{OfflineError, RestoreObserver, RestorePlan, write_new_cluster};
 use crate::apply::kv::ResponseMode;
 use crate::apply::{self, ApplyError, State, entry};
 use crate::checkpoint::{CheckpointError, MemberRecord};
+use crate::consensus::JOINT_CONSENSUS_UNSUPPORTED;
 use crate::disk::{Content, Disk};
 use crate::lease::{self, Lessor};
 use crate::mvcc::View;
@@ -104,47 +105,41 @@ impl Replay {
         }
         self.state.index = next;
         self.state.term = Term(entry.term);
-        let fail = |reason: String| ApplyError {
-            index: entry.index,
-            reason,
-        };
+        self.execute(entry)?;
+        // Finish any compaction, because a checkpoint must not contain a partial one.
+        while self.state.store.is_compacting() {
+            self.state.store.compact_step(usize::MAX);
+        }
+        Ok(())
+    }
+
+    /// Executes an entry's request or conf change. One that was rejected originally is rejected the
+    /// same way here, so the results are ignored.
+    fn execute(&mut self, entry: &Entry) -> Result<(), ApplyError> {
+        let (state, index) = (&mut self.state, entry.index);
         match entry.kind() {
             Ok(EntryType::EntryNormal) if entry.payload().is_empty() => {}
             Ok(EntryType::EntryNormal) => {
-                let payload = Bytes::copy_from_slice(&entry.payload());
-                let request = entry::read(payload).map_err(|error| {
-                    entry::apply_error(entry.index, entry::not_a_request(&error))
-                })?;
+                let request = entry::read(Bytes::copy_from_slice(&entry.payload()))
+                    .map_err(|error| entry::apply_error(index, entry::not_a_request(&error)))?;
                 if let Some(request) = request {
-                    let response_mode = ResponseMode::Unwanted;
-                    // A request that failed originally fails the same way here, so ignore its
-                    // result.
-                    let _ = self
-                        .state
-                        .apply(Time::default(), NO_QUOTA, &request, response_mode)?;
-                    self.state.auth.take_token_changes();
+                    let _ = state.apply(Time(0), NO_QUOTA, &request, ResponseMode::Unwanted)?;
+                    state.auth.take_token_changes();
                 } else {
-                    self.state.apply_v2(&entry.payload());
+                    state.apply_v2(&entry.payload());
                 }
             }
             Ok(EntryType::EntryConfChange) => {
                 let change = ConfChange::decode(entry.payload()).map_err(|error| {
-                    fail(format!("the entry is not a valid conf change: {error}"))
+                    let reason = format!("the entry is not a valid conf change: {error}");
+                    ApplyError { index, reason }
                 })?;
-                // An invalid conf change is a no-op, as it is in a running node.
-                let _ = self.state.membership.apply(&change, self.learners_max);
+                let _ = state.membership.apply(&change, self.learners_max);
             }
             _ => {
-                return Err(fail(
-                    "the entry is a ConfChangeV2 (joint consensus), which etcd does not use"
-                        .to_owned(),
-                )
-                .into());
+                let reason = JOINT_CONSENSUS_UNSUPPORTED.to_owned();
+                return Err(ApplyError { index, reason });
             }
-        }
-        // Finish any compaction, because a checkpoint must not contain a partial one.
-        while self.state.store.is_compacting() {
-            self.state.store.compact_step(usize::MAX);
         }
         Ok(())
     }

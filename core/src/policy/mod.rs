@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
+use crate::member::quorum;
 use crate::types::{Index, MemberId};
 
 /// The minimum time between automatic leadership transfers, in election timeouts. A new leader also
@@ -128,12 +129,7 @@ impl PolicyMonitor {
             transfer: ticks(policies.leave_slow_disk_after),
             election,
         };
-        let is_on = limits
-            .promote
-            .or(limits.replace)
-            .or(limits.transfer)
-            .is_some();
-        is_on.then(|| Self {
+        (policies != Policies::default()).then(|| Self {
             me,
             tick,
             limits,
@@ -160,9 +156,7 @@ impl PolicyMonitor {
 
     /// Updates every member's health for one tick. `last` is the leader's last log index.
     pub(crate) fn on_tick(&mut self, last: Index, members: &[MemberSample]) {
-        let Limits {
-            election, transfer, ..
-        } = self.limits;
+        let (election, transfer) = (self.limits.election, self.limits.transfer);
         self.leader_ticks += 1;
         self.ticks_since_step += 1;
         self.last_index_history.push_back(last);
@@ -247,18 +241,14 @@ impl PolicyMonitor {
         let (healthy, unhealthy): (Vec<_>, Vec<_>) =
             voters.partition(|(_, health)| health.is_healthy(election));
         let count = healthy.len() + unhealthy.len();
-        let is_dead = |health: &MemberHealth| {
-            self.limits
-                .replace
-                .is_some_and(|limit| health.silent_ticks >= limit)
-        };
-        if !unhealthy.iter().all(|(_, health)| is_dead(health)) {
+        let is_dead = |silent_ticks| self.limits.replace.is_some_and(|it| silent_ticks >= it);
+        if !unhealthy.iter().all(|(_, it)| is_dead(it.silent_ticks)) {
             return None;
         }
         // The voter that has been silent the longest is the least likely to return.
         let dead = unhealthy
             .iter()
-            .max_by_key(|(id, health)| (health.silent_ticks, *id));
+            .max_by_key(|(id, it)| (it.silent_ticks, *id));
         if count.is_multiple_of(2)
             && let Some((dead, _)) = dead
         {
@@ -287,17 +277,12 @@ impl PolicyMonitor {
             Step::Promote(id) => {
                 let voters = self.members.values().filter(|health| health.is_voter);
                 let dead = voters.map(|health| health.silent_ticks).max().unwrap_or(0);
-                let in_sync = format!(
-                    "the learner has been in sync for {}",
-                    time(health(id).healthy_ticks)
-                );
-                match dead >= self.limits.election {
-                    true => format!(
-                        "{in_sync}, and a voter has been unreachable for {}",
-                        time(dead)
-                    ),
-                    false => in_sync,
+                let in_sync = time(health(id).healthy_ticks);
+                let mut reason = format!("the learner has been in sync for {in_sync}");
+                if dead >= self.limits.election {
+                    reason += &format!(", and a voter has been unreachable for {}", time(dead));
                 }
+                reason
             }
             Step::Remove(id) => format!(
                 "the member has been unreachable for {}, and removing it lowers the quorum size",
@@ -331,10 +316,6 @@ impl fmt::Display for Step {
             Self::HandOver(id) => write!(f, "transfer leadership to {:x}", id.0),
         }
     }
-}
-
-fn quorum(voters: usize) -> usize {
-    voters / 2 + 1
 }
 
 #[cfg(test)]

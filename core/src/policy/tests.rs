@@ -12,7 +12,6 @@ struct Leader {
     last: u64,
     /// Each member's simulated behavior, by ID.
     members: BTreeMap<u64, Behavior>,
-    steps: Vec<Step>,
 }
 
 #[derive(Clone, Copy)]
@@ -32,6 +31,21 @@ const LEARNER: Behavior = Behavior {
     is_voter: false,
     ..HEALTHY
 };
+const SILENT: Behavior = Behavior {
+    is_silent: true,
+    ..HEALTHY
+};
+const SILENT_LEARNER: Behavior = Behavior {
+    is_voter: false,
+    ..SILENT
+};
+
+impl Behavior {
+    fn lagging(mut self, entries: u64) -> Self {
+        self.missing_entries = entries;
+        self
+    }
+}
 
 impl Leader {
     fn new(voters: u64, policies: Policies) -> Self {
@@ -39,7 +53,6 @@ impl Leader {
             monitor: PolicyMonitor::new(policies, MemberId(1), TICK, ELECTION).unwrap(),
             last: 1000,
             members: (1..=voters).map(|id| (id, HEALTHY)).collect(),
-            steps: Vec::new(),
         }
     }
 
@@ -49,6 +62,7 @@ impl Leader {
 
     /// Runs `ticks` ticks, executes the decided steps and returns them.
     fn run(&mut self, ticks: u64) -> Vec<Step> {
+        let mut steps = Vec::new();
         for _ in 0..ticks {
             self.last += 1;
             let members = self.members.iter();
@@ -60,11 +74,7 @@ impl Leader {
                     matched: Index(self.last - behavior.missing_entries),
                 })
                 .collect();
-            for (id, _) in self
-                .members
-                .iter()
-                .filter(|(_, behavior)| !behavior.is_silent)
-            {
+            for (id, _) in self.members.iter().filter(|(_, it)| !it.is_silent) {
                 self.monitor.on_message(MemberId(*id));
             }
             self.monitor.on_tick(Index(self.last), &samples);
@@ -73,14 +83,14 @@ impl Leader {
             };
             assert!(!reason.is_empty());
             self.monitor.on_step();
-            self.steps.push(step);
+            steps.push(step);
             match step {
                 Step::Promote(id) => self.members.get_mut(&id.0).unwrap().is_voter = true,
                 Step::Remove(id) => drop(self.members.remove(&id.0)),
                 Step::HandOver(_) => {}
             }
         }
-        std::mem::take(&mut self.steps)
+        steps
     }
 }
 
@@ -113,23 +123,11 @@ fn no_monitor_is_created_without_policies() {
 #[test]
 fn learner_is_promoted_after_staying_in_sync() {
     let mut leader = Leader::new(3, promoting());
-    leader.set(
-        4,
-        Behavior {
-            missing_entries: 500,
-            ..LEARNER
-        },
-    );
+    leader.set(4, LEARNER.lagging(500));
     assert_eq!(leader.run(1000), [], "the learner lags");
     leader.set(4, LEARNER);
     assert_eq!(leader.run(49), []);
-    leader.set(
-        4,
-        Behavior {
-            is_silent: true,
-            ..LEARNER
-        },
-    );
+    leader.set(4, SILENT_LEARNER);
     leader.run(u64::from(ELECTION) + 1);
     leader.set(4, LEARNER);
     assert_eq!(leader.run(49), [], "the in-sync timer restarts");
@@ -140,16 +138,7 @@ fn learner_is_promoted_after_staying_in_sync() {
 fn no_learner_is_promoted_while_a_voter_is_unhealthy() {
     let mut leader = Leader::new(3, promoting());
     leader.set(4, LEARNER);
-    for unhealthy in [
-        Behavior {
-            is_silent: true,
-            ..HEALTHY
-        },
-        Behavior {
-            missing_entries: 100,
-            ..HEALTHY
-        },
-    ] {
+    for unhealthy in [SILENT, HEALTHY.lagging(100)] {
         leader.set(2, unhealthy);
         leader.run(u64::from(ELECTION));
         assert_eq!(leader.run(2000), []);
@@ -159,13 +148,7 @@ fn no_learner_is_promoted_while_a_voter_is_unhealthy() {
 #[test]
 fn learner_replaces_a_dead_voter() {
     let mut leader = Leader::new(3, replacing());
-    leader.set(
-        2,
-        Behavior {
-            is_silent: true,
-            ..HEALTHY
-        },
-    );
+    leader.set(2, SILENT);
     assert_eq!(leader.run(2000), [], "no learner can replace the voter");
     leader.set(4, LEARNER);
     assert_eq!(
@@ -180,13 +163,7 @@ fn voter_that_returns_in_time_is_not_replaced() {
     let mut leader = Leader::new(3, replacing());
     leader.set(4, LEARNER);
     for _ in 0..10 {
-        leader.set(
-            2,
-            Behavior {
-                is_silent: true,
-                ..HEALTHY
-            },
-        );
+        leader.set(2, SILENT);
         assert_eq!(leader.run(590), []);
         leader.set(2, HEALTHY);
         assert_eq!(leader.run(10), []);
@@ -195,18 +172,14 @@ fn voter_that_returns_in_time_is_not_replaced() {
 
 #[test]
 fn removal_requires_a_quorum_margin_and_no_suspect_voter() {
-    let dead = Behavior {
-        is_silent: true,
-        ..HEALTHY
-    };
     let mut leader = Leader::new(4, replacing());
-    leader.set(3, dead);
-    leader.set(4, dead);
+    leader.set(3, SILENT);
+    leader.set(4, SILENT);
     assert_eq!(leader.run(5000), [], "two of four voters are not a quorum");
     let mut leader = Leader::new(6, replacing());
-    leader.set(6, dead);
+    leader.set(6, SILENT);
     leader.run(500);
-    leader.set(5, dead);
+    leader.set(5, SILENT);
     assert_eq!(leader.run(500), [], "member 5 may still return");
     let longest = Step::Remove(MemberId(6));
     assert_eq!(leader.run(500), [longest]);
@@ -216,33 +189,15 @@ fn removal_requires_a_quorum_margin_and_no_suspect_voter() {
 #[test]
 fn leadership_moves_to_a_faster_disk_with_a_cooldown() {
     let mut leader = Leader::new(3, transferring());
-    leader.set(
-        1,
-        Behavior {
-            missing_entries: 8,
-            ..HEALTHY
-        },
-    );
-    leader.set(
-        2,
-        Behavior {
-            missing_entries: 5,
-            ..HEALTHY
-        },
-    );
+    leader.set(1, HEALTHY.lagging(8));
+    leader.set(2, HEALTHY.lagging(5));
     assert_eq!(
         leader.run(COOLDOWN - 1),
         [],
         "the leader has not observed its peers long enough"
     );
     assert_eq!(leader.run(COOLDOWN), [Step::HandOver(MemberId(3))]);
-    leader.set(
-        3,
-        Behavior {
-            missing_entries: 5,
-            ..HEALTHY
-        },
-    );
+    leader.set(3, HEALTHY.lagging(5));
     assert_eq!(leader.run(3 * COOLDOWN), [], "all disks are slow");
     leader.monitor.reset();
     leader.set(3, HEALTHY);
@@ -255,22 +210,12 @@ fn leadership_moves_to_a_faster_disk_with_a_cooldown() {
 
 #[test]
 fn stalled_leader_does_not_declare_peers_dead() {
-    let mut leader = Leader::new(
-        4,
-        Policies {
-            replace_members_after: TICK,
-            ..Policies::default()
-        },
-    );
+    let mut policies = replacing();
+    policies.replace_members_after = TICK;
+    let mut leader = Leader::new(4, policies);
     leader.run(100);
     for id in 2..=4 {
-        leader.set(
-            id,
-            Behavior {
-                is_silent: true,
-                ..HEALTHY
-            },
-        );
+        leader.set(id, SILENT);
     }
     // The leader catches up on its missed ticks before it hears from its peers, one by one.
     assert_eq!(leader.run(u64::from(ELECTION)), []);

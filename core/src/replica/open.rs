@@ -5,6 +5,7 @@
 
 use super::{Replica, preflight};
 use crate::apply::{self, State};
+use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, DATABASE, DIRECTORY, SnapshotRecoveryError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::lease;
@@ -54,9 +55,9 @@ pub fn preload_checkpoint<D: Disk>(
     lease: lease::Config,
     join: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
 ) -> Option<PreloadedCheckpoint> {
-    let is_settled = checkpoint::has_no_pending_snapshot(disk).ok()?;
+    let is_final = checkpoint::has_no_pending_snapshot(disk).ok()?;
     // Map the file once per closure, because each releases the pages that it has read.
-    let mut checked = read_checkpoint(disk).ok()?.filter(|_| is_settled)?;
+    let mut checked = read_checkpoint(disk).ok()?.filter(|_| is_final)?;
     let read = read_checkpoint(disk).ok()??;
     let (mut is_intact, mut state) = (false, None);
     let mut check = || {
@@ -108,9 +109,7 @@ impl OpenError {
 /// durable.
 pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
     disk.make_directory(DIRECTORY)?;
-    let (parent, _) = DIRECTORY
-        .rsplit_once('/')
-        .expect("the snapshot directory has a parent");
+    let (parent, _) = DIRECTORY.rsplit_once('/').expect("it is in `member`");
     disk.sync_directory(parent)?;
     disk.sync_directory("")
 }
@@ -126,16 +125,8 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
         };
     }
     let base = preflight(&mut disk, &log)?.map(|result| result.base);
-    let recovered = wal::recover(disk.clone(), log)?;
-    let snapshot = recovered.snapshots.last();
-    let snapshot = snapshot.expect("recovery finds a snapshot record or fails");
-    let log = LogContents {
-        hard_state: recovered.hard_state,
-        snapshot_index: snapshot.index,
-        snapshot_term: snapshot.term,
-        entries: recovered.entries,
-        older: recovered.older,
-    };
+    let mut recovered = wal::recover(disk.clone(), log)?;
+    let (log, _) = take_log(&mut recovered);
     checkpoint::recover_snapshots(&mut disk, log.snapshot_index)?;
     let image = read_checkpoint(&mut disk)?;
     let is_unfinished = log.is_incomplete_bootstrap();
@@ -179,6 +170,19 @@ impl<D: Disk> ExistingData<D> {
         let recovered = Recovered::from_state(preloaded.0, self.log, self.replica.base.take())?;
         Ok((recovered, self.replica))
     }
+}
+
+/// Takes the Raft log out of a recovered WAL. Also returns the snapshot record that it starts from.
+pub(super) fn take_log<D: Disk>(wal: &mut wal::Recovered<D>) -> (LogContents, SnapshotRecord) {
+    let record = wal.snapshots.pop().expect("recovery found a record");
+    let log = LogContents {
+        hard_state: wal.hard_state,
+        snapshot_index: record.index,
+        snapshot_term: record.term,
+        entries: std::mem::take(&mut wal.entries),
+        older: std::mem::take(&mut wal.older),
+    };
+    (log, record)
 }
 
 fn read_checkpoint<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> {

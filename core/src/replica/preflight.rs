@@ -8,13 +8,12 @@ use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::read::{ReadError, decode};
 
 use super::dry_run::DryRun;
-use super::open::{OpenError, read_file};
+use super::open::{OpenError, read_file, take_log};
 use crate::apply::reconcile::{BaseSnapshot, Reconciled, UnverifiedMembership, reconcile};
 use crate::apply::{RecoverError, entry};
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, snap};
 use crate::disk::{Disk, DiskError};
-use crate::node::LogContents;
 use crate::types::Index;
 use crate::wal;
 
@@ -40,16 +39,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
     if (is_trusted && checkpoint::has_no_pending_snapshot(disk)?) || !wal::exists(disk, options)? {
         return Ok(None);
     }
-    let recovered = wal::recover(DryRun::new(disk.clone()), options.clone())?;
-    let record = recovered.snapshots.last();
-    let record = record.expect("recovery finds a snapshot record or fails");
-    let log = LogContents {
-        hard_state: recovered.hard_state,
-        snapshot_index: record.index,
-        snapshot_term: record.term,
-        entries: recovered.entries,
-        older: recovered.older,
-    };
+    let mut recovered = wal::recover(DryRun::new(disk.clone()), options.clone())?;
+    let (log, record) = take_log(&mut recovered);
     if log.is_incomplete_bootstrap() {
         return Ok(None);
     }
@@ -60,7 +51,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
         contents = read_contents(disk, &received)?.unwrap_or(contents);
     }
     log.check_against(contents.consistent_index)?;
-    let base = read_base(disk, record)?;
+    let base = read_base(disk, &record)?;
     let Some(stored) = UnverifiedMembership::from_contents(&contents) else {
         let reconciled = None;
         return Ok(Some(Preflight { base, reconciled }));

@@ -26,6 +26,35 @@ fn opened(disk: &TestDisk) -> Result<Opened<TestDisk>, OpenError> {
     open(disk.clone(), log)
 }
 
+fn new_replica() -> (TestDisk, Replica<TestDisk>) {
+    let disk = TestDisk::default();
+    let Ok(Opened::Empty(empty)) = opened(&disk) else {
+        panic!("a new disk must be empty");
+    };
+    (disk, empty.begin(METADATA).unwrap())
+}
+
+/// Writes a checkpoint of an empty store at `index`.
+fn checkpoint_at(disk: &TestDisk, index: u64) -> Result<(), DiskError> {
+    write_checkpoint(&mut disk.clone(), &contents(index), std::iter::empty()).map(drop)
+}
+
+fn read(first: u64, last: u64) -> Work {
+    Work::Read {
+        first: Index(first),
+        last: Index(last),
+        bytes_max: u64::MAX,
+    }
+}
+
+fn copy(first: u64, last: u64) -> Work {
+    Work::Copy {
+        first: Index(first),
+        last: Index(last),
+        bytes_max: u64::MAX,
+    }
+}
+
 /// Builds a write of the entries `last - 1` and `last`, which commits all earlier entries.
 fn write(last: u64) -> Write {
     let entry = |index| Entry::normal(TERM, index, Bytes::from(vec![b'x'; 200]));
@@ -57,14 +86,10 @@ fn record(index: u64) -> SnapshotRecord {
 /// Stores a snapshot at `index` on `disk`, as if a peer had sent it.
 fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
     let source_disk = TestDisk::default();
-    write_checkpoint::<_, DiskError>(
-        &mut source_disk.clone(),
-        &contents(index),
-        std::iter::empty(),
-    )?;
-    let mut arrival = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
-    arrival.write(&source_disk.bytes(DATABASE))?;
-    let (path, content) = arrival.finish()?;
+    checkpoint_at(&source_disk, index)?;
+    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
+    writer.write(&source_disk.bytes(DATABASE))?;
+    let (path, content) = writer.finish()?;
     let loaded = load(content.bytes().clone()).unwrap();
     Ok(Install::new(path, &loaded.contents))
 }
@@ -95,7 +120,7 @@ fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenError
     for last in [2, 4, 6, 8, 10, 12] {
         append(write(last))?;
     }
-    write_checkpoint::<_, DiskError>(&mut disk.clone(), &contents(9), std::iter::empty())?;
+    checkpoint_at(disk, 9)?;
     append(Write {
         snapshot: Some(record(9)),
         purge_before: Some(Index(10)),
@@ -190,11 +215,7 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
 
 #[test]
 fn failed_sync_is_permanent_and_acknowledges_nothing() {
-    let disk = TestDisk::default();
-    let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("a new disk must be empty");
-    };
-    let mut replica = empty.begin(METADATA).unwrap();
+    let (disk, mut replica) = new_replica();
     let mut results = Vec::new();
     replica.append(&mut vec![Work::Append(write(2))]).unwrap();
     disk.fail_sync(Random(1));
@@ -206,11 +227,7 @@ fn failed_sync_is_permanent_and_acknowledges_nothing() {
 
 #[test]
 fn failed_snapshot_install_fails_all_later_writes() {
-    let disk = TestDisk::default();
-    let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("a new disk must be empty");
-    };
-    let mut replica = empty.begin(METADATA).unwrap();
+    let (disk, mut replica) = new_replica();
     let install = received(&disk, 40).unwrap();
     install.discard(&mut disk.clone()).unwrap();
     let with_install = Write {
@@ -225,58 +242,28 @@ fn failed_snapshot_install_fails_all_later_writes() {
 
 #[test]
 fn batch_is_synced_once_and_returns_results_in_order() {
-    let disk = TestDisk::default();
-    let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("a new disk must be empty");
-    };
-    let mut replica = empty.begin(METADATA).unwrap();
+    let (disk, mut replica) = new_replica();
     let unwanted = received(&disk, 40).unwrap();
     let work = vec![
         Work::Append(write(2)),
-        Work::Read {
-            first: Index(2),
-            last: Index(4),
-            bytes_max: u64::MAX,
-        },
+        read(2, 4),
         Work::Discard(unwanted),
-        Work::Copy {
-            first: Index(3),
-            last: Index(3),
-            bytes_max: u64::MAX,
-        },
+        copy(3, 3),
         Work::Append(write(4)),
     ];
     let operations = disk.operations();
     let results = run_batch(&mut replica, work).unwrap();
-    let [
-        Input::Written(WriteNumber(4)),
-        Input::EntriesRead {
-            first: Index(2),
-            entries,
-        },
-    ] = &results[..]
-    else {
+    let [written, Input::EntriesRead { first, entries }] = &results[..] else {
         panic!("{results:?}");
     };
-    let indexes: Vec<_> = entries.iter().map(|entry| entry.index).collect();
-    assert_eq!(indexes, [2, 3, 4]);
-    let copied = replica.take_copied();
-    let [
-        Copied {
-            first: Index(3),
-            entries: Ok(entries),
-        },
-    ] = &copied[..]
-    else {
-        panic!("{copied:?}");
-    };
-    assert_eq!((entries.len(), entries[0].index), (1, 3));
-    assert!(
-        replica.take_copied().is_empty(),
-        "copied entries are returned only once"
-    );
-    let arrived = disk.list(DIRECTORY).unwrap();
-    assert!(arrived.is_empty(), "{arrived:?}");
+    assert!(matches!(written, Input::Written(WriteNumber(4))));
+    let indexes = |entries: &[Entry]| entries.iter().map(|it| it.index).collect::<Vec<_>>();
+    assert_eq!((first.0, indexes(entries)), (2, vec![2, 3, 4]));
+    let [Copied { first, entries }] = replica.take_copied().try_into().unwrap();
+    assert_eq!((first.0, indexes(&entries.unwrap())), (3, vec![3]));
+    assert!(replica.take_copied().is_empty(), "the entries were taken");
+    let files = disk.list(DIRECTORY).unwrap();
+    assert!(files.is_empty(), "{files:?}");
     let done = disk.operations() - operations;
     assert_eq!(done, 3, "a write, a sync and a removal");
 }
@@ -296,11 +283,7 @@ fn purge_retains_one_extra_segment() {
 
 #[test]
 fn deferred_purge_does_not_block_writes() {
-    let disk = TestDisk::default();
-    let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("a new disk must be empty");
-    };
-    let mut replica = empty.begin(METADATA).unwrap();
+    let (disk, mut replica) = new_replica();
     replica.defer_purges();
     for last in (2..=40).step_by(2) {
         run_batch(&mut replica, vec![Work::Append(write(last))]).unwrap();
@@ -319,19 +302,12 @@ fn deferred_purge_does_not_block_writes() {
     assert_eq!(segments(), before);
 
     let mut purge = replica.take_purge().unwrap();
-    assert!(
-        replica.take_purge().is_none(),
-        "a purge is returned only once"
-    );
+    assert!(replica.take_purge().is_none(), "the purge was taken");
     assert_eq!(purge.remaining(), replica.batch().purged);
     assert!(purge.remaining() > 2, "{before:?}");
     for removed in 1..=purge.remaining() {
         purge.step(&mut disk.clone()).unwrap();
-        assert_eq!(
-            segments(),
-            before[removed..],
-            "segments are removed oldest first"
-        );
+        assert_eq!(segments(), before[removed..], "the oldest goes first");
     }
     assert_eq!(purge.remaining(), 0);
 }
@@ -339,38 +315,19 @@ fn deferred_purge_does_not_block_writes() {
 #[test]
 fn checkpoint_without_a_wal_is_rejected() {
     let disk = TestDisk::default();
-    write_checkpoint::<_, DiskError>(&mut disk.clone(), &contents(9), std::iter::empty()).unwrap();
+    checkpoint_at(&disk, 9).unwrap();
     let error = opened(&disk).err();
     assert!(matches!(error, Some(OpenError::ImageWithoutLog)));
 }
 
 #[test]
 fn entries_for_followers_and_backups_keep_no_segment_mapped() {
-    let disk = TestDisk::default();
-    let Ok(Opened::Empty(empty)) = opened(&disk) else {
-        panic!("a new disk must be empty");
-    };
-    let mut replica = empty.begin(METADATA).unwrap();
-    let (first, last, bytes_max) = (Index(1), Index(2), u64::MAX);
-    let work = vec![
-        Work::Append(write(2)),
-        Work::Read {
-            first,
-            last,
-            bytes_max,
-        },
-        Work::Copy {
-            first,
-            last,
-            bytes_max,
-        },
-    ];
-    let queued = (
-        run_batch(&mut replica, work).unwrap(),
-        replica.take_copied(),
-    );
+    let (disk, mut replica) = new_replica();
+    let work = vec![Work::Append(write(2)), read(1, 2), copy(1, 2)];
+    let _queued_for_followers = run_batch(&mut replica, work).unwrap();
+    let copied = replica.take_copied();
     assert_eq!(disk.live_maps(), 1);
     run_batch(&mut replica, vec![Work::Append(write(4))]).unwrap();
     assert_eq!(disk.live_maps(), 0);
-    assert_eq!(queued.1[0].entries, Ok(write(2).entries));
+    assert_eq!(copied[0].entries, Ok(write(2).entries));
 }

@@ -78,53 +78,28 @@ fn userinfo_query_and_fragment_are_kept_but_not_dialed() {
 
 #[test]
 fn invalid_urls_get_etcds_error_messages() {
-    for (text, want) in [
-        ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
-        (
-            "ftp://a:1",
-            "URL scheme must be http, https, unix, or unixs: ftp://a:1",
-        ),
-        (
-            "localhost:2379",
-            "URL scheme must be http, https, unix, or unixs: localhost:2379",
-        ),
-        (
-            "127.0.0.1:2379",
-            "parse \"127.0.0.1:2379\": first path segment in URL cannot contain colon",
-        ),
-        (
-            "http://a",
-            "URL address does not have the form \"host:port\": http://a",
-        ),
-        (
-            "http://{IP}:2380",
-            "parse \"http://{IP}:2380\": invalid character \"{\" in host name",
-        ),
-        (
-            "http://%xx:2380",
-            "parse \"http://%xx:2380\": invalid URL escape \"%xx\"",
-        ),
-        (
-            "http://::1:2379",
-            "parse \"http://::1:2379\": invalid port \"::1:2379\" after host",
-        ),
-        ("http://a:1/", "URL must not contain a path: http://a:1/"),
-        (
-            "http://a:b",
-            "parse \"http://a:b\": invalid port \":b\" after host",
-        ),
-        (
-            "http://[fe80::1%25é]:2380",
-            "parse \"http://[fe80::1%25é]:2380\": invalid host: ParseAddr(\"fe80::1%é\"): unable to parse IP",
-        ),
+    let error = |text| Url::parse(text).unwrap_err();
+    for text in ["foo", "ftp://a:1", "localhost:2379", ""] {
+        let reason = "URL scheme must be http, https, unix, or unixs";
+        assert_eq!(error(text), format!("{reason}: {text}"));
+    }
+    let no_port = "URL address does not have the form \"host:port\": http://a";
+    assert_eq!(error("http://a"), no_port);
+    let has_path = "URL must not contain a path: http://a:1/";
+    assert_eq!(error("http://a:1/"), has_path);
+    let colon = "first path segment in URL cannot contain colon";
+    let zone = "invalid host: ParseAddr(\"fe80::1%é\"): unable to parse IP";
+    for (text, reason) in [
+        ("127.0.0.1:2379", colon),
+        ("http://{IP}:2380", "invalid character \"{\" in host name"),
+        ("http://%xx:2380", "invalid URL escape \"%xx\""),
+        ("http://::1:2379", "invalid port \"::1:2379\" after host"),
+        ("http://a:b", "invalid port \":b\" after host"),
+        ("http://[fe80::1%25é]:2380", zone),
         // etcd accepts this port, which leaves the member unreachable.
-        (
-            "http://a:70000",
-            "parse \"http://a:70000\": invalid port \":70000\" after host",
-        ),
-        ("", "URL scheme must be http, https, unix, or unixs: "),
+        ("http://a:70000", "invalid port \":70000\" after host"),
     ] {
-        assert_eq!(Url::parse(text).unwrap_err(), want);
+        assert_eq!(error(text), format!("parse \"{text}\": {reason}"));
     }
 }
 

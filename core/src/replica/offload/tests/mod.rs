@@ -232,10 +232,7 @@ fn checkpoint_backs_values_after_a_restart() {
 #[test]
 fn corrupt_copies_are_never_used() {
     let mut member = Member::new();
-    let (first, second) = (
-        member.random_bytes(VALUE_BYTES),
-        member.random_bytes(VALUE_BYTES),
-    );
+    let [first, second] = [VALUE_BYTES; 2].map(|len| member.random_bytes(len));
     member.put("first", &first);
     member.put_random(PUTS / 2);
     member.put("second", &second);
@@ -302,11 +299,7 @@ fn corrupt_file_backed_value_panics_with_its_path() {
     member.put_random(PUTS);
     member.run_until_idle();
     let segment = &wal::closed_segments(&member.disk, &log()).unwrap()[0].path;
-    assert!(
-        member
-            .store
-            .view()
-            .corrupt_file_backed_value(segment, |_| 0)
-    );
+    let view = member.store.view();
+    assert!(view.corrupt_file_backed_value(segment, |_| 0));
     member.assert_matches_oracle();
 }
