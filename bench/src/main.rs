@@ -1,42 +1,28 @@
 //! `quorate-bench`: benchmarks, conformance tests and fault tests that run real Quorate and etcd
 //! processes.
 //!
-//! Most subcommands send the same requests to both servers and use etcd as the baseline:
-//!
-//! - Conformance: `differential`, `encodings` and `auth-matrix` compare responses.
-//! - Performance: `compare`, `upkeep`, `memory`, `kubernetes`, `greedy` and `pauses` compare
-//!   throughput, latency and resource use. Only `kubernetes` also has numeric targets.
-//! - Fault tolerance: `kill`, `lifecycle` and `migrate` check client histories across crashes and
-//!   membership changes, and `hostile` sends abusive traffic.
-//!
-//! `floor` measures the lowest latency that any server could reach on this machine.
+//! Each subcommand belongs to [`benchmarks`], [`conformance`] or [`faults`]. The other modules hold
+//! code that these share.
 
+mod benchmarks;
 mod closed_output;
 mod cluster;
-mod compare;
-mod differential;
-mod encodings;
+mod conformance;
+mod faults;
 mod fleet;
-mod floor;
-mod hostile;
 mod http2;
-mod kill;
-mod kubernetes;
-mod lifecycle;
-mod memory;
-mod migrate;
-mod pauses;
 mod quantile;
-mod recorded;
-mod row_keys;
 mod scheduling;
-mod security;
-mod stalls;
 mod tls;
+mod usage;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+
+use benchmarks::{compare, floor, kubernetes, memory, pauses};
+use conformance::{auth_matrix, differential, encodings};
+use faults::{hostile, kill, lifecycle, migrate};
 
 /// Benchmarks and compatibility tests that compare Quorate with etcd.
 #[derive(Parser)]
@@ -83,7 +69,7 @@ enum Command {
     /// Migrate a cluster from etcd to Quorate and back, one member at a time, under load.
     Migrate(migrate::Options),
     /// Call every RPC as every kind of user, with auth on and off, and compare two servers.
-    AuthMatrix(security::Options),
+    AuthMatrix(auth_matrix::Options),
 }
 
 fn main() -> ExitCode {
@@ -108,7 +94,7 @@ async fn run() -> ExitCode {
         Command::Hostile(options) => hostile::run(&options).await,
         Command::HostileAttack(options) => hostile::attacker::run(&options).await,
         Command::Migrate(options) => migrate::run(&options).await,
-        Command::AuthMatrix(options) => security::run(&options).await,
+        Command::AuthMatrix(options) => auth_matrix::run(&options).await,
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,

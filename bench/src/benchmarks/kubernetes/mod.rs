@@ -1,0 +1,274 @@
+//! The `kubernetes` benchmark: runs nine workloads against Quorate and etcd with kube-apiserver's
+//! requests, and compares Quorate's results with fixed targets.
+//!
+//! All clients run in this process on the low-overhead `http2` client. The report includes their
+//! CPU usage.
+
+mod compaction;
+mod fan_out;
+mod heartbeats;
+mod leases;
+mod lists;
+mod mixture;
+mod progress;
+mod report;
+mod requests;
+mod server;
+mod slow_disk;
+mod watch_latency;
+mod watcher;
+mod writer;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+
+use crate::benchmarks::memory;
+use crate::benchmarks::memory::objects::Objects;
+use crate::usage::cpu_seconds;
+pub(crate) use report::Spread;
+use report::{Metric, Row, Target, format_number, table};
+use server::Server;
+
+/// Options of the `kubernetes` subcommand.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Path to the quorate binary.
+    #[arg(long, default_value = "target/release/quorate")]
+    ours: PathBuf,
+    /// Path to the etcd binary.
+    #[arg(long)]
+    etcd: PathBuf,
+    /// Run only these workloads (comma-separated).
+    #[arg(long, value_enum, value_delimiter = ',')]
+    only: Vec<Workload>,
+    /// Number of rounds per workload and server. The median is reported.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// Duration of a round, for workloads that do not have a fixed size.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Run a one-minute subset: heartbeats, progress and compaction, in two rounds of two seconds.
+    #[arg(long, conflicts_with_all = ["only", "rounds", "seconds"])]
+    short: bool,
+    /// Number of members in each cluster. The load goes to the first member.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=7))]
+    members: u64,
+    /// Number of 15 KB pods in the `memory` workload. Each pod is updated five times.
+    #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pods: u64,
+    /// Directory for the results: a Markdown table and JSON.
+    #[arg(long, default_value = "target/bench")]
+    output: PathBuf,
+    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
+    #[arg(long)]
+    directory: Option<PathBuf>,
+}
+
+/// The available workloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Workload {
+    /// 5,000 and then 15,000 nodes send heartbeats.
+    Heartbeats,
+    /// Three API servers start, and each lists 30,000 objects.
+    Lists,
+    /// Watch caches request progress notifications during 5,000 events per second.
+    Progress,
+    /// The Kubernetes request mix from etcd's robustness tests, at maximum throughput.
+    Mixture,
+    /// A compaction runs while objects are being written.
+    Compaction,
+    /// Every pod update goes to three API servers with 60 watches each.
+    FanOut,
+    /// Memory and disk space per stored byte.
+    Memory,
+    /// Reads run concurrently with 40 writers, and every fsync is delayed by 20 ms. Requires
+    /// `strace`.
+    SlowDisk,
+    /// 10,000 leases expire at once while nodes send heartbeats.
+    Leases,
+}
+
+const SHORT: [Workload; 3] = [
+    Workload::Heartbeats,
+    Workload::Progress,
+    Workload::Compaction,
+];
+
+const OBJECTS: Objects = Objects { seed: 1 };
+const NODE_LEASES: &str = "/registry/leases/kube-node-lease/";
+const PODS: &str = "/registry/pods/";
+const EVENTS: &str = "/registry/events/";
+
+/// The number and duration of a workload's rounds.
+#[derive(Clone, Copy)]
+struct Scale {
+    rounds: u64,
+    round_duration: Duration,
+}
+
+/// A workload on one server. Its state carries over from one round to the next.
+trait Benchmark: Sized {
+    const NAME: &'static str;
+    /// The metrics that [`Benchmark::round`] returns, in the same order.
+    const METRICS: &'static [Metric];
+
+    /// Returns the wrapper command, such as `strace`, that runs the server. Empty by default.
+    fn wrapper() -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Loads the initial data.
+    fn prepare(server: &Server, scale: Scale) -> Result<Self, String>;
+
+    fn round(&mut self, server: &Server) -> Result<Vec<f64>, String>;
+}
+
+/// Runs the workloads, prints the table and writes the report. A missed target is not an error,
+/// because disk performance varies from minute to minute.
+pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
+    let directory = disk.join(format!("quorate-kubernetes-{}", std::process::id()));
+    let workloads = match (options.short, &options.only[..]) {
+        (true, _) => &SHORT[..],
+        (false, []) => Workload::value_variants(),
+        (false, only) => only,
+    };
+    let scale = match options.short {
+        true => Scale {
+            rounds: 2,
+            round_duration: Duration::from_secs(2),
+        },
+        false => Scale {
+            rounds: options.rounds,
+            round_duration: Duration::from_secs(options.seconds),
+        },
+    };
+    let mut rows = Vec::new();
+    let mut failures = Vec::new();
+    for workload in workloads {
+        let measured = measure(options, &directory, *workload, scale).await;
+        let _ = std::fs::remove_dir_all(&directory);
+        match measured {
+            Ok(workload_rows) => rows.extend(workload_rows),
+            Err(error) => failures.push(format!("{workload:?}: {error}")),
+        }
+    }
+    write_report(&options.output, &rows)?;
+    if !failures.is_empty() {
+        return Err(failures.join("\n"));
+    }
+    Ok(true)
+}
+
+async fn measure(
+    options: &Options,
+    directory: &Path,
+    workload: Workload,
+    scale: Scale,
+) -> Result<Vec<Row>, String> {
+    let run_workload = match workload {
+        Workload::Heartbeats => alternate::<heartbeats::Heartbeats>,
+        Workload::Lists => alternate::<lists::Lists>,
+        Workload::Progress => alternate::<progress::Progress>,
+        Workload::Mixture => alternate::<mixture::Mixture>,
+        Workload::Compaction => alternate::<compaction::Compaction>,
+        Workload::FanOut => alternate::<fan_out::FanOut>,
+        Workload::SlowDisk => alternate::<slow_disk::SlowDisk>,
+        Workload::Leases => alternate::<leases::Leases>,
+        Workload::Memory => return measure_memory(options, directory).await,
+    };
+    run_workload(options, directory, scale)
+}
+
+/// Alternates rounds between the servers. Each server is paused while the other is measured.
+fn alternate<B: Benchmark>(
+    options: &Options,
+    directory: &Path,
+    scale: Scale,
+) -> Result<Vec<Row>, String> {
+    let mut sides = Vec::new();
+    let members = usize::try_from(options.members).expect("the member count fits in a usize");
+    for (name, binary) in [("quorate", &options.ours), ("etcd", &options.etcd)] {
+        eprintln!("{}: loading data into {name}", B::NAME);
+        let mut server = Server::start(name, binary, directory, members, &B::wrapper())?;
+        let bench = B::prepare(&server, scale).map_err(|error| server.fail(&error))?;
+        server.pause(true)?;
+        sides.push((server, bench));
+    }
+    // For each server, one list of samples per metric, plus one for the client's CPU usage.
+    let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::METRICS.len() + 1]);
+    for round in 1..=scale.rounds {
+        for ((server, bench), samples) in sides.iter_mut().zip(&mut rounds) {
+            server.pause(false)?;
+            let (started, cpu) = (Instant::now(), cpu_seconds(std::process::id()));
+            let figures = bench.round(server);
+            let mut figures = figures.map_err(|error| server.fail(&error))?;
+            let cpu = cpu_seconds(std::process::id()) - cpu;
+            server.pause(true)?;
+            figures.push(cpu / started.elapsed().as_secs_f64());
+            let formatted: Vec<_> = figures
+                .iter()
+                .map(|figure| format_number(*figure))
+                .collect();
+            let (name, all) = (server.name, scale.rounds);
+            eprintln!(
+                "{}: round {round} of {all}, {name}: {}",
+                B::NAME,
+                formatted.join(", ")
+            );
+            for (samples, figure) in samples.iter_mut().zip(figures) {
+                samples.push(figure);
+            }
+        }
+    }
+    let client = Metric {
+        label: "client CPU",
+        unit: "cores",
+        target: Target::None,
+    };
+    let figures = B::METRICS.iter().copied().chain([client]);
+    let [ours, etcd] = rounds;
+    let rows = figures.zip(ours.into_iter().zip(etcd));
+    Ok(rows
+        .map(|(figure, (ours, etcd))| Row::new(B::NAME, figure, [ours, etcd]))
+        .collect())
+}
+
+/// Measures memory and disk use in a single round, because sizes do not vary between rounds.
+async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>, String> {
+    let [ours, etcd] =
+        memory::cost_per_byte(&options.ours, &options.etcd, options.pods, directory).await?;
+    let figure = |label, limit| Metric {
+        label,
+        unit: "bytes",
+        target: Target::AtMost(limit),
+    };
+    let memory = figure("memory per stored byte", 0.5);
+    let disk = figure("disk space per stored byte", 0.3);
+    Ok(vec![
+        Row::new("memory", memory, [vec![ours.memory], vec![etcd.memory]]),
+        Row::new("memory", disk, [vec![ours.disk], vec![etcd.disk]]),
+    ])
+}
+
+/// Returns the first 10 KB of a pod. This prefix compresses like a whole pod, and every update
+/// changes it.
+fn pod_10kb(pod: usize, version: u64) -> Vec<u8> {
+    let mut value = OBJECTS.pod(pod as u64, version).1;
+    value.truncate(10_000);
+    value
+}
+
+fn write_report(output: &Path, rows: &[Row]) -> Result<(), String> {
+    let text = table(rows);
+    println!("\n{text}");
+    let fail = |error: std::io::Error| format!("{}: {error}", output.display());
+    std::fs::create_dir_all(output).map_err(fail)?;
+    std::fs::write(output.join("kubernetes.md"), text).map_err(fail)?;
+    let json = serde_json::to_string_pretty(rows).map_err(|error| error.to_string())?;
+    std::fs::write(output.join("kubernetes.json"), json).map_err(fail)?;
+    println!("Wrote the table and JSON to {}", output.display());
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! Formats the results of the `kubernetes` benchmark as medians and ranges, and checks them against
+//! targets.
+
+use std::fmt::Write as _;
+
+/// A quantity that a workload measures, and Quorate's target for it.
+#[derive(Clone, Copy)]
+pub(super) struct Metric {
+    pub(super) label: &'static str,
+    pub(super) unit: &'static str,
+    pub(super) target: Target,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    /// The metric is informational and has no target.
+    None,
+    AtMost(f64),
+    /// At most this multiple of etcd's result.
+    AtMostOfEtcd(f64),
+    /// At least this multiple of etcd's result.
+    AtLeastOfEtcd(f64),
+}
+
+impl Target {
+    fn text(self) -> String {
+        match self {
+            Self::None => String::new(),
+            Self::AtMost(most) => format!("≤ {most}"),
+            Self::AtMostOfEtcd(part) => format!("≤ {part} of etcd's"),
+            Self::AtLeastOfEtcd(times) => format!("≥ {times} times etcd's"),
+        }
+    }
+
+    fn is_met(self, ours: f64, etcd: f64) -> Option<bool> {
+        match self {
+            Self::None => None,
+            Self::AtMost(most) => Some(ours <= most),
+            Self::AtMostOfEtcd(part) => Some(ours <= etcd * part),
+            Self::AtLeastOfEtcd(times) => Some(ours >= etcd * times),
+        }
+    }
+}
+
+/// The median, minimum and maximum of one server's rounds.
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
+pub(crate) struct Spread {
+    median: f64,
+    least: f64,
+    most: f64,
+}
+
+impl Spread {
+    pub(crate) fn of(mut rounds: Vec<f64>) -> Self {
+        rounds.sort_by(f64::total_cmp);
+        Self {
+            median: rounds[rounds.len() / 2],
+            least: rounds[0],
+            most: rounds[rounds.len() - 1],
+        }
+    }
+
+    pub(crate) fn text(self) -> String {
+        let [median, least, most] = [self.median, self.least, self.most].map(format_number);
+        match least == most {
+            true => median,
+            false => format!("{median} ({least} to {most})"),
+        }
+    }
+}
+
+/// Formats a value with about three significant digits.
+pub(super) fn format_number(value: f64) -> String {
+    match value.abs() {
+        100.0.. => format!("{value:.0}"),
+        10.0.. => format!("{value:.1}"),
+        _ => format!("{value:.2}"),
+    }
+}
+
+/// The results of both servers for one metric.
+#[derive(Clone, Debug, serde::Serialize)]
+pub(super) struct Row {
+    bench: &'static str,
+    #[serde(serialize_with = "crate::benchmarks::row_keys::kubernetes")]
+    what: &'static str,
+    unit: &'static str,
+    quorate: Spread,
+    etcd: Spread,
+    target: String,
+    is_reached: Option<bool>,
+}
+
+impl Row {
+    pub(super) fn new(bench: &'static str, metric: Metric, rounds: [Vec<f64>; 2]) -> Self {
+        let [quorate, etcd] = rounds.map(Spread::of);
+        Self {
+            bench,
+            what: metric.label,
+            unit: metric.unit,
+            quorate,
+            etcd,
+            target: metric.target.text(),
+            is_reached: metric.target.is_met(quorate.median, etcd.median),
+        }
+    }
+}
+
+/// Formats the rows as a Markdown table.
+pub(super) fn table(rows: &[Row]) -> String {
+    let mut text = String::from(
+        "| workload | measurement | Quorate | etcd | target | met |\n|---|---|--:|--:|---|---|\n",
+    );
+    for row in rows {
+        let reached = match row.is_reached {
+            None => "",
+            Some(true) => "yes",
+            Some(false) => "**no**",
+        };
+        let _ = writeln!(
+            text,
+            "| {} | {}, {} | {} | {} | {} | {reached} |",
+            row.bench,
+            row.what,
+            row.unit,
+            row.quorate.text(),
+            row.etcd.text(),
+            row.target
+        );
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_keeps_the_released_row_names() {
+        let metric = Metric {
+            label: "p99 write latency",
+            unit: "ms",
+            target: Target::None,
+        };
+        let row = Row::new("mixture", metric, [vec![1.0], vec![2.0]]);
+        assert_eq!(serde_json::to_value(row).unwrap()["what"], "p99 of writes");
+    }
+
+    #[test]
+    fn row_checks_median_against_target_and_shows_range() {
+        let row = |target| {
+            let metric = Metric {
+                label: "p99 of writes",
+                unit: "ms",
+                target,
+            };
+            Row::new("heartbeats", metric, [vec![9.0, 1.0, 2.0], vec![10.0; 3]])
+        };
+        assert_eq!(row(Target::AtMost(2.0)).is_reached, Some(true));
+        assert_eq!(row(Target::AtMost(1.9)).is_reached, Some(false));
+        assert_eq!(row(Target::AtMostOfEtcd(0.2)).is_reached, Some(true));
+        assert_eq!(row(Target::AtMostOfEtcd(0.1)).is_reached, Some(false));
+        assert_eq!(row(Target::AtLeastOfEtcd(0.2)).is_reached, Some(true));
+        assert_eq!(row(Target::AtLeastOfEtcd(2.0)).is_reached, Some(false));
+        assert_eq!(row(Target::None).is_reached, None);
+        let text = table(&[row(Target::AtMostOfEtcd(0.1))]);
+        let line = "| heartbeats | p99 of writes, ms | 2.00 (1.00 to 9.00) | 10.0 | ≤ 0.1 of etcd's | **no** |";
+        assert_eq!(text.lines().last(), Some(line));
+    }
+}

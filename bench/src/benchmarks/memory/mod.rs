@@ -1,0 +1,454 @@
+//! The `memory` benchmark: measures memory, disk space and read latency as a store of Kubernetes
+//! objects grows.
+//!
+//! Both servers receive the same batches of pods, which are created and then updated several times.
+//! After each batch, the servers are measured while idle, and every value read is verified.
+//! Finally, each server is killed and restarted with a cold and then a warm page cache, and
+//! measured again.
+
+mod disk;
+pub(crate) mod objects;
+mod parts;
+mod peak;
+mod plot;
+mod wire;
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hdrhistogram::Histogram;
+use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
+use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb as pb;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tonic::transport::Channel;
+
+use crate::cluster::Cluster;
+use crate::usage::resident_bytes;
+use objects::{Objects, PODS_PER_NODE};
+use peak::PeakSampler;
+
+/// Options of the `memory` subcommand.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Path to the quorate binary.
+    #[arg(long, default_value = "target/release/quorate")]
+    ours: PathBuf,
+    /// Path to the etcd binary. Without it, only Quorate is measured.
+    #[arg(long)]
+    etcd: Option<PathBuf>,
+    /// Total number of pods to create, 15 KB each.
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pods: u64,
+    /// Number of updates per pod.
+    #[arg(long, default_value_t = 5)]
+    updates: u64,
+    /// Number of store sizes to measure at.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
+    points: u64,
+    /// Seed for generating the objects.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Store incompressible values, as an API server with encryption at rest does.
+    #[arg(long)]
+    encrypted: bool,
+    /// Directory for the results: a Markdown table, JSON and an SVG chart.
+    #[arg(long, default_value = "target/bench")]
+    output: PathBuf,
+    /// Parent directory for the servers' data.
+    #[arg(long)]
+    directory: Option<PathBuf>,
+    /// Measure the used space of the whole file system instead of file sizes. Use this on a
+    /// compressing file system such as btrfs. The file system must hold nothing else.
+    #[arg(long, requires = "directory", conflicts_with = "etcd")]
+    whole_file_system: bool,
+}
+
+/// The number of concurrent writers that load the data.
+const WRITERS: u64 = 32;
+/// The number of reads per latency measurement.
+const READS: u64 = 2_000;
+/// A server counts as idle once its memory use has been stable for this long.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// The timeout for a server to start, or to become idle.
+const TIMEOUT: Duration = Duration::from_secs(1200);
+
+/// The measurements of one server at one store size.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+struct Figures {
+    /// Resident memory, excluding mapped files.
+    own_bytes: u64,
+    /// The peak of `own_bytes` since the process started.
+    peak_bytes: u64,
+    /// Resident memory, including mapped files.
+    resident_bytes: u64,
+    disk_bytes: u64,
+    newest_us: Delay,
+    oldest_us: Delay,
+    hash_ms: u64,
+    /// The time from restart to first read, with a warm page cache here and a cold one in
+    /// `cold_restart_ms`. Set only for the measurement after the restarts.
+    restart_ms: Option<u64>,
+    cold_restart_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+struct Delay {
+    p50: u64,
+    p99: u64,
+}
+
+/// The measurements of both servers at one store size.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+struct Point {
+    /// The total size of all keys and values written.
+    stored_bytes: u64,
+    ours: Figures,
+    etcd: Option<Figures>,
+}
+
+/// A function that returns a pod's key and value, given its number and version.
+type PodFn = fn(Objects, u64, u64) -> (String, Vec<u8>);
+
+struct ServerUnderTest {
+    name: &'static str,
+    cluster: Cluster,
+    directory: PathBuf,
+    /// Measures the disk space used under the server's directory.
+    disk_bytes: fn(&Path) -> Result<u64, String>,
+    client: KvClient<Channel>,
+    peak: PeakSampler,
+    pod: PodFn,
+    /// The revision of each write, indexed by pod and then by version.
+    revisions: Vec<Vec<i64>>,
+}
+
+/// Runs the benchmark and writes the report.
+pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    let temporary = std::env::temp_dir().join(format!("quorate-memory-{}", std::process::id()));
+    let directory = options.directory.clone().unwrap_or(temporary);
+    let outcome = measure(options, &directory, true).await;
+    let _ = std::fs::remove_dir_all(&directory);
+    plot::write_report(&options.output, &outcome?)?;
+    Ok(true)
+}
+
+/// Bytes of memory and disk space used per byte stored.
+pub(crate) struct CostPerByte {
+    /// Resident memory, including mapped files.
+    pub(crate) memory: f64,
+    pub(crate) disk: f64,
+}
+
+/// Loads `pods` pods with five updates each, and returns the cost per stored byte of Quorate and
+/// etcd, in that order.
+pub(crate) async fn cost_per_byte(
+    ours: &Path,
+    etcd: &Path,
+    pods: u64,
+    directory: &Path,
+) -> Result<[CostPerByte; 2], String> {
+    let options = Options {
+        ours: ours.to_path_buf(),
+        etcd: Some(etcd.to_path_buf()),
+        pods,
+        updates: 5,
+        points: 1,
+        seed: 1,
+        encrypted: false,
+        output: PathBuf::new(),
+        directory: None,
+        whole_file_system: false,
+    };
+    let points = measure(&options, directory, false).await?;
+    let point = points.last().ok_or("nothing was measured")?;
+    let etcd = point.etcd.ok_or("etcd was not measured")?;
+    Ok([point.ours, etcd].map(|figures| CostPerByte {
+        memory: figures.resident_bytes as f64 / point.stored_bytes as f64,
+        disk: figures.disk_bytes as f64 / point.stored_bytes as f64,
+    }))
+}
+
+async fn measure(
+    options: &Options,
+    directory: &Path,
+    restarts: bool,
+) -> Result<Vec<Point>, String> {
+    let pod: PodFn = match options.encrypted {
+        true => Objects::encrypted_pod,
+        false => Objects::pod,
+    };
+    let mut servers = vec![start("quorate", &options.ours, directory, pod).await?];
+    if options.whole_file_system {
+        servers[0].disk_bytes = disk::file_system_bytes;
+    }
+    if let Some(etcd) = &options.etcd {
+        servers.push(start("etcd", etcd, directory, pod).await?);
+    }
+    let objects = Objects { seed: options.seed };
+    let mut stored_bytes = 0;
+    let mut points = Vec::new();
+    let mut first = 0;
+    for number in 1..=options.points {
+        let end = options.pods * number / options.points;
+        let mut written = 0;
+        for server in &mut servers {
+            written = server.write(objects, first..end, options.updates).await?;
+        }
+        first = end;
+        stored_bytes += written;
+        let when_idle = async |server: &mut ServerUnderTest| server.figures(objects).await;
+        points.push(point(stored_bytes, &mut servers, when_idle).await?);
+    }
+    if restarts {
+        let restarted =
+            async |server: &mut ServerUnderTest| server.figures_after_restart(objects).await;
+        points.push(point(stored_bytes, &mut servers, restarted).await?);
+    }
+    Ok(points)
+}
+
+/// Measures each server in turn. The first server must be Quorate.
+async fn point(
+    stored_bytes: u64,
+    servers: &mut [ServerUnderTest],
+    measure: impl AsyncFn(&mut ServerUnderTest) -> Result<Figures, String>,
+) -> Result<Point, String> {
+    let mut all = Vec::new();
+    for server in servers {
+        let figures = measure(server).await?;
+        let gigabytes = stored_bytes as f64 / 1e9;
+        eprintln!("{gigabytes:.2} GB, {}: {figures:?}", server.name);
+        all.push(figures);
+    }
+    Ok(Point {
+        stored_bytes,
+        ours: all[0],
+        etcd: all.get(1).copied(),
+    })
+}
+
+async fn start(
+    name: &'static str,
+    binary: &Path,
+    directory: &Path,
+    pod: PodFn,
+) -> Result<ServerUnderTest, String> {
+    let directory = directory.join(name);
+    std::fs::create_dir_all(&directory)
+        .map_err(|error| format!("{}: {error}", directory.display()))?;
+    let flags = ["--quota-backend-bytes=68719476736", "--log-level=error"].map(String::from);
+    let mut cluster = Cluster::new(binary, &directory, 1, &flags)?;
+    let (client, peak) = start_and_wait(name, &mut cluster).await?;
+    Ok(ServerUnderTest {
+        name,
+        cluster,
+        directory,
+        disk_bytes: |directory| Ok(disk::directory_bytes(directory)),
+        client,
+        peak,
+        pod,
+        revisions: Vec::new(),
+    })
+}
+
+/// Starts the server process and waits until it serves a read.
+async fn start_and_wait(
+    name: &str,
+    cluster: &mut Cluster,
+) -> Result<(KvClient<Channel>, PeakSampler), String> {
+    cluster.start(0)?;
+    let peak = PeakSampler::start(cluster.process_id(0).expect("the member was started"));
+    let url = cluster.client_urls()[0].clone();
+    let started = Instant::now();
+    loop {
+        if let Ok(client) = KvClient::connect(url.clone()).await
+            && { client.clone() }.range(get("/", 0)).await.is_ok()
+        {
+            return Ok((client, peak));
+        }
+        if let Some((_, log)) = cluster.exited_member() {
+            return Err(format!("{name} exited: {log}"));
+        }
+        if started.elapsed() > TIMEOUT {
+            return Err(format!("{name} is not responding at {url}"));
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn get(key: &str, revision: i64) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.as_bytes().to_vec().into(),
+        revision,
+        ..Default::default()
+    }
+}
+
+/// Writes an object. Returns its revision and the size of its key and value in bytes.
+async fn put(
+    client: &mut KvClient<Channel>,
+    (key, value): (String, Vec<u8>),
+) -> Result<(i64, usize), tonic::Status> {
+    let bytes = key.len() + value.len();
+    let put = pb::PutRequest {
+        key: key.into_bytes().into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    let header = client.put(put).await?.into_inner().header;
+    Ok((header.unwrap_or_default().revision, bytes))
+}
+
+impl ServerUnderTest {
+    fn fail(&self, error: &dyn std::fmt::Display) -> String {
+        format!("{}: {error}", self.name)
+    }
+
+    /// Creates the pods and updates each `updates` times. Returns the number of bytes written.
+    async fn write(
+        &mut self,
+        objects: Objects,
+        pods: std::ops::Range<u64>,
+        updates: u64,
+    ) -> Result<u64, String> {
+        let mut bytes = 0;
+        self.revisions.resize(
+            usize::try_from(pods.end).expect("the pod count fits in a usize"),
+            Vec::new(),
+        );
+        for version in 0..=updates {
+            // Each pod belongs to one sequential writer, so both servers see a key's versions in
+            // the same order.
+            let writers = (0..WRITERS).map(|writer| {
+                let (client, pods, make) = (self.client.clone(), pods.clone(), self.pod);
+                tokio::spawn(async move {
+                    let mut written = Vec::new();
+                    let mut client = client;
+                    for pod in pods.filter(|pod| pod % WRITERS == writer) {
+                        let (revision, mut bytes) =
+                            put(&mut client, make(objects, pod, version)).await?;
+                        // Add the traffic that accompanies pods: one Event object per pod, and node
+                        // heartbeats.
+                        if version == 0 {
+                            bytes += put(&mut client, objects.event(pod)).await?.1;
+                        }
+                        if pod.is_multiple_of(PODS_PER_NODE) {
+                            let heartbeat = objects.heartbeat(pod / PODS_PER_NODE, version);
+                            bytes += put(&mut client, heartbeat).await?.1;
+                        }
+                        written.push((pod, revision, bytes));
+                    }
+                    Ok::<_, tonic::Status>(written)
+                })
+            });
+            for writer in writers.collect::<Vec<_>>() {
+                let written = writer.await.map_err(|error| self.fail(&error))?;
+                for (pod, revision, len) in written.map_err(|error| self.fail(&error))? {
+                    self.revisions[usize::try_from(pod).expect("the pod number fits in a usize")]
+                        .push(revision);
+                    bytes += len as u64;
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Restarts the server with a cold and then a warm page cache, and measures it again.
+    async fn figures_after_restart(&mut self, objects: Objects) -> Result<Figures, String> {
+        let cold_restart_ms = Some(self.restart(disk::evict).await?);
+        let restart_ms = Some(self.restart(disk::cache).await?);
+        Ok(Figures {
+            restart_ms,
+            cold_restart_ms,
+            ..self.figures(objects).await?
+        })
+    }
+
+    /// Kills the server, applies `prepare` to each of its files, and restarts it. Returns the
+    /// milliseconds from start to first read.
+    async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
+        self.cluster.kill(0);
+        disk::for_each_file(&self.directory, prepare).map_err(|error| self.fail(&error))?;
+        let started = Instant::now();
+        (self.client, self.peak) = start_and_wait(self.name, &mut self.cluster).await?;
+        Ok(started.elapsed().as_millis() as u64)
+    }
+
+    /// Waits for the server's memory use to settle, then takes all measurements.
+    async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
+        let process = self.cluster.process_id(0);
+        let process = process.ok_or_else(|| self.fail(&"the server exited"))?;
+        let started = Instant::now();
+        let (mut last, mut since) = (0, Instant::now());
+        while since.elapsed() < SETTLE_TIME && started.elapsed() < TIMEOUT {
+            let (_, anonymous) = resident_bytes(process);
+            // Memory use can move either way: it falls after writes, and rises after a start while
+            // values are loaded from files.
+            if anonymous.abs_diff(last) > last / 200 {
+                (last, since) = (anonymous, Instant::now());
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let (resident_bytes, own_bytes) = resident_bytes(process);
+        let newest_us = self.read(objects, false).await?;
+        let oldest_us = self.read(objects, true).await?;
+        Ok(Figures {
+            own_bytes,
+            peak_bytes: self.peak.bytes().max(own_bytes),
+            restart_ms: None,
+            cold_restart_ms: None,
+            resident_bytes,
+            disk_bytes: (self.disk_bytes)(&self.directory)?,
+            newest_us,
+            oldest_us,
+            hash_ms: self.hash().await?,
+        })
+    }
+
+    /// Measures sequential gets of random pods and verifies the values. Reads the first version if
+    /// `is_old` is set, and the latest otherwise.
+    async fn read(&mut self, objects: Objects, is_old: bool) -> Result<Delay, String> {
+        let mut random = SmallRng::seed_from_u64(objects.seed);
+        let mut latencies = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3)
+            .expect("the histogram bounds are valid");
+        for _ in 0..READS {
+            let pod = random.random_range(0..self.revisions.len());
+            let versions = &self.revisions[pod];
+            let (version, revision) = match is_old {
+                true => (0, versions[0]),
+                false => (versions.len() - 1, 0),
+            };
+            let (key, value) = (self.pod)(objects, pod as u64, version as u64);
+            let request = get(&key, revision);
+            let started = Instant::now();
+            let response = self.client.range(request).await;
+            latencies.saturating_record(started.elapsed().as_micros() as u64);
+            let response = response.map_err(|error| self.fail(&error))?.into_inner();
+            if response.kvs.len() != 1 || response.kvs[0].value != value {
+                return Err(self.fail(&format!(
+                    "version {version} of {key} differs from the value that was written"
+                )));
+            }
+        }
+        Ok(Delay {
+            p50: latencies.value_at_quantile(0.5),
+            p99: latencies.value_at_quantile(0.99),
+        })
+    }
+
+    /// Returns the duration of `HashKV` over the whole store, in milliseconds.
+    async fn hash(&self) -> Result<u64, String> {
+        let url = self.cluster.client_urls()[0].clone();
+        let client = MaintenanceClient::connect(url).await;
+        let mut client = client.map_err(|error| self.fail(&error))?;
+        let started = Instant::now();
+        let hash = client.hash_kv(pb::HashKvRequest { revision: 0 }).await;
+        hash.map_err(|error| self.fail(&error))?;
+        Ok(started.elapsed().as_millis() as u64)
+    }
+}

@@ -1,0 +1,31 @@
+//! Samples the peak anonymous memory of a process. The kernel's own peak (`VmHWM`) includes mapped
+//! files, which are reclaimable.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::usage::resident_bytes;
+
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// Samples a process's memory on a background thread until this value is dropped.
+pub(super) struct PeakSampler(Arc<AtomicU64>);
+
+impl PeakSampler {
+    pub(super) fn start(process: u32) -> Self {
+        let peak = Arc::new(AtomicU64::new(0));
+        let weak = Arc::downgrade(&peak);
+        std::thread::spawn(move || {
+            while let Some(peak) = weak.upgrade() {
+                peak.fetch_max(resident_bytes(process).1, Ordering::Relaxed);
+                std::thread::sleep(INTERVAL);
+            }
+        });
+        Self(peak)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,11 @@
+//! Benchmarks, which measure throughput, latency and resource use with etcd as the baseline.
+//!
+//! Only [`kubernetes`] has numeric targets. [`floor`] measures the machine instead of a server.
+
+pub(crate) mod compare;
+pub(crate) mod floor;
+pub(crate) mod kubernetes;
+pub(crate) mod memory;
+pub(crate) mod pauses;
+mod row_keys;
+mod stalls;

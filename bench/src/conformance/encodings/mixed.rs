@@ -1,0 +1,266 @@
+//! Fuzzes one cluster of etcd and Quorate members.
+//!
+//! Each call goes to one member. Every member must apply it without crashing, and all must end the
+//! round with the same data. Leadership rotates between rounds.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use tempfile::TempDir;
+
+use super::calls::{Call, MEMBER_ID_PLACEHOLDER};
+use super::client::{Client, is_transport_error};
+use super::known_differences::{self, Outcome};
+use super::pair::substitute_member_id;
+use super::schema::Method;
+use super::{Difference, Harness, Stats, state};
+use crate::faults::client_pool::ClientPool;
+use crate::fleet::Fleet;
+use quorate_sim_real::retry::until;
+use quorate_sim_real::server::Server;
+
+/// The timeout for all members to converge on the same data.
+const AGREEMENT: Duration = Duration::from_secs(10);
+
+/// A harness that runs one cluster of both server types.
+pub(super) struct MixedCluster<'a> {
+    directory: &'a Path,
+    methods: &'a BTreeMap<String, Method>,
+    /// The server that each member runs, alternating between etcd and Quorate.
+    servers: Vec<Server>,
+    running: Option<Running>,
+    /// The index of the member that leads the next round.
+    leader: usize,
+    stats: Stats,
+}
+
+struct Running {
+    fleet: Fleet,
+    /// Holds the members' data and logs, which are deleted on drop.
+    _directory: TempDir,
+    names: Vec<String>,
+    clients: Vec<Client>,
+    added_member_id: u64,
+}
+
+impl<'a> MixedCluster<'a> {
+    pub(super) fn new(
+        directory: &'a Path,
+        methods: &'a BTreeMap<String, Method>,
+        servers: [Server; 2],
+        members: usize,
+    ) -> Self {
+        Self {
+            directory,
+            methods,
+            servers: servers.into_iter().cycle().take(members).collect(),
+            running: None,
+            leader: 0,
+            stats: Stats::default(),
+        }
+    }
+
+    async fn prepare_round(&mut self, with_auth: bool) -> Result<Running, String> {
+        if let Some(mut running) = self.running.take()
+            && running.fleet.check_alive().is_ok()
+            && running.begin_round(self.leader, with_auth).await.is_ok()
+        {
+            return Ok(running);
+        }
+        let directory = TempDir::new_in(self.directory).map_err(|error| error.to_string())?;
+        let mut fleet = Fleet::new(
+            directory.path(),
+            None,
+            ClientPool::new(0, Duration::ZERO, 0),
+        );
+        fleet.bootstrap(&self.servers).await?;
+        let clients: Result<_, _> = fleet.urls().iter().map(|url| Client::new(url)).collect();
+        let mut running = Running {
+            names: fleet.names(),
+            clients: clients?,
+            added_member_id: MEMBER_ID_PLACEHOLDER,
+            fleet,
+            _directory: directory,
+        };
+        running.begin_round(self.leader, with_auth).await?;
+        Ok(running)
+    }
+
+    /// Turns a member's exit after `calls[index]` into a difference, unless a known etcd bug
+    /// explains it.
+    async fn classify_exit(
+        &mut self,
+        calls: &[Call],
+        index: usize,
+        member: usize,
+        output: String,
+    ) -> Result<Option<Difference>, String> {
+        let call = &calls[index];
+        let name = self.servers[member].name.clone();
+        let exit = Outcome::Exited(output);
+        let was_sent_to_etcd = self.servers[call.member % self.servers.len()].is_etcd();
+        if self.servers[member].is_etcd() && was_sent_to_etcd {
+            let alive = Outcome::Succeeded(String::new());
+            if let Some(reason) =
+                known_differences::reason(call, &self.methods[&call.method], &exit, &alive)
+            {
+                *self.stats.accepted.entry(reason).or_default() += 1;
+                // An earlier call to another member may be the real cause, so replay the round up
+                // to this call.
+                return Box::pin(self.replay(&calls[..index])).await;
+            }
+        }
+        Ok(Some(Difference {
+            call_count: index + 1,
+            description: format!("member {} ({name}) exited unexpectedly", member + 1),
+            outcomes: [
+                exit.to_string(),
+                "the other members are still running".to_owned(),
+            ],
+        }))
+    }
+}
+
+impl Running {
+    /// Clears the cluster's data, transfers leadership to member `leader`, and enables
+    /// authentication if requested.
+    async fn begin_round(&mut self, leader: usize, with_auth: bool) -> Result<(), String> {
+        self.disable_auth().await?;
+        self.fleet.transfer_leadership(&self.names[leader]).await?;
+        self.added_member_id = MEMBER_ID_PLACEHOLDER;
+        let revision = state::clear(&mut self.clients[leader]).await?;
+        state::advance_revision(&mut self.clients[leader], revision, revision + 1).await?;
+        if with_auth {
+            state::enable_auth(&mut self.clients[leader]).await?;
+        }
+        let tokens = self.clients[leader].tokens.clone();
+        for client in &mut self.clients {
+            client.tokens.clone_from(&tokens);
+        }
+        Ok(())
+    }
+
+    /// Disables authentication, because the fleet's readiness checks send no token.
+    async fn disable_auth(&mut self) -> Result<(), String> {
+        state::disable_auth(&mut self.clients[0]).await?;
+        for client in &mut self.clients {
+            client.tokens.clear();
+        }
+        Ok(())
+    }
+
+    /// Waits until all members have the same data. On timeout, returns the first line of state that
+    /// differs between two members.
+    async fn wait_for_convergence(
+        &mut self,
+        methods: &BTreeMap<String, Method>,
+    ) -> Result<Option<[String; 2]>, String> {
+        let mut last = None;
+        let agreed = until("agreement", async || {
+            let mut states = Vec::new();
+            for client in &mut self.clients {
+                states.push(state::dump(client, methods, 0).await?);
+            }
+            last = states
+                .iter()
+                .enumerate()
+                .skip(1)
+                .find_map(|(index, lines)| {
+                    let (first, other) = state::first_difference(&states[0], lines)?;
+                    let named = |index: usize, line: &str| format!("{}: {line}", self.names[index]);
+                    Some([named(0, first), named(index, other)])
+                });
+            if last.is_some() {
+                Err(String::new())
+            } else {
+                Ok(())
+            }
+        });
+        match tokio::time::timeout(AGREEMENT, agreed).await {
+            Ok(Ok(())) => Ok(None),
+            _ if last.is_some() => Ok(last),
+            _ => Err("a member is not responding".to_owned()),
+        }
+    }
+}
+
+impl Harness for MixedCluster<'_> {
+    async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String> {
+        let with_auth = calls.iter().any(|call| call.user.is_some());
+        let mut running = self.prepare_round(with_auth).await?;
+        for (index, call) in calls.iter().enumerate() {
+            let target = call.member % running.clients.len();
+            let message = substitute_member_id(call, running.added_member_id);
+            let response = running.clients[target]
+                .call_as(call.user, &call.method, message)
+                .await;
+            if let Err(status) = &response {
+                let message = status.message().to_owned();
+                *self.stats.rejections.entry(message).or_default() += 1;
+            }
+            if is_transport_error(&response) {
+                let exit = until("waiting for a member to exit", async || {
+                    running.fleet.exited_member().ok_or_else(String::new)
+                });
+                let _ = tokio::time::timeout(Duration::from_secs(2), exit).await;
+            }
+            if let Some((exited, output)) = running.fleet.exited_member() {
+                drop(running);
+                return self.classify_exit(calls, index, exited, output).await;
+            }
+            if let (Ok(messages), "Cluster/MemberAdd") = (&response, call.method.as_str()) {
+                let added = messages.first().cloned().unwrap_or_default();
+                let added = pb::MemberAddResponse::decode(added).unwrap_or_default();
+                running.added_member_id = added
+                    .member
+                    .map_or(MEMBER_ID_PLACEHOLDER, |member| member.id);
+            }
+        }
+        let divergence = running.wait_for_convergence(self.methods).await;
+        if let Some((exited, output)) = running.fleet.exited_member() {
+            drop(running);
+            let last = calls.len().saturating_sub(1);
+            return self.classify_exit(calls, last, exited, output).await;
+        }
+        let divergence = divergence?;
+        if divergence.is_none() {
+            self.running = Some(running);
+        }
+        Ok(divergence.map(|states| Difference {
+            call_count: calls.len(),
+            description: "the members' data differs".to_owned(),
+            outcomes: states,
+        }))
+    }
+
+    fn rotate_leader(&mut self) {
+        self.leader = (self.leader + 1) % self.servers.len();
+    }
+
+    /// Restarts the members one at a time, and compares their data after each restart.
+    async fn finish(&mut self) -> Result<Option<Difference>, String> {
+        let Some(mut running) = self.running.take() else {
+            return Ok(None);
+        };
+        running.disable_auth().await?;
+        for name in running.names.clone() {
+            running.fleet.stop(&name).await?;
+            running.fleet.start(&name).await?;
+            if let Some(states) = running.wait_for_convergence(self.methods).await? {
+                return Ok(Some(Difference {
+                    call_count: 0,
+                    description: format!("{name} has different data after a restart"),
+                    outcomes: states,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn stats(&self) -> &Stats {
+        &self.stats
+    }
+}

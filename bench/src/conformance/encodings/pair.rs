@@ -1,0 +1,283 @@
+//! Fuzzes a single-member etcd and a single-member Quorate side by side. It sends each call to both
+//! and compares the responses, then compares the servers' data after each round.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use tempfile::TempDir;
+
+use super::calls::{Call, MEMBER_ID_PLACEHOLDER};
+use super::client::{CallResult, Client, is_transport_error};
+use super::known_differences::{self, Outcome};
+use super::schema::{Method, normalize};
+use super::wire::{Field, Value, encode, parse};
+use super::{Difference, Harness, Stats, state};
+use crate::faults::client_pool::ClientPool;
+use crate::fleet::Fleet;
+use quorate_sim_real::retry::until;
+use quorate_sim_real::server::Server;
+
+/// A lease with a shorter TTL, in seconds, is revoked immediately, so results never depend on
+/// timing.
+const TTL_MIN: i64 = 1000;
+
+/// A harness that sends every call to both servers.
+pub(super) struct ServerPair<'a> {
+    directory: &'a Path,
+    methods: &'a BTreeMap<String, Method>,
+    /// The binaries and flags of etcd and Quorate, in that order.
+    servers: [Server; 2],
+    running: Option<[RunningServer; 2]>,
+    stats: Stats,
+}
+
+/// A running single-member cluster and its client.
+struct RunningServer {
+    fleet: Fleet,
+    /// Holds the member's data and log, which are deleted on drop.
+    _directory: TempDir,
+    client: Client,
+    /// The ID of the most recently added member.
+    added_member_id: u64,
+    initial_auth_revision: u64,
+}
+
+impl<'a> ServerPair<'a> {
+    pub(super) fn new(
+        directory: &'a Path,
+        methods: &'a BTreeMap<String, Method>,
+        servers: [Server; 2],
+    ) -> Self {
+        Self {
+            directory,
+            methods,
+            servers,
+            running: None,
+            stats: Stats::default(),
+        }
+    }
+
+    /// Returns both servers with no data. Starts new servers if the running ones cannot be reset.
+    async fn prepare_round(&mut self, with_auth: bool) -> Result<[RunningServer; 2], String> {
+        if let Some(mut servers) = self.running.take()
+            && begin_round(&mut servers, with_auth).await.is_ok()
+        {
+            return Ok(servers);
+        }
+        let [etcd, ours] = &self.servers;
+        let (etcd, ours) = tokio::join!(
+            RunningServer::start(self.directory, etcd),
+            RunningServer::start(self.directory, ours)
+        );
+        let mut servers = [etcd?, ours?];
+        begin_round(&mut servers, with_auth).await?;
+        Ok(servers)
+    }
+
+    /// Compares the servers' data after `calls`. A difference is attributed to all of the calls.
+    async fn compare_states(
+        &self,
+        servers: &mut [RunningServer; 2],
+        calls: &[Call],
+    ) -> Result<Option<Difference>, String> {
+        let [etcd, ours] = servers;
+        let (etcd, ours) = tokio::join!(
+            state::dump(&mut etcd.client, self.methods, etcd.initial_auth_revision),
+            state::dump(&mut ours.client, self.methods, ours.initial_auth_revision),
+        );
+        let (etcd, ours) = (etcd?, ours?);
+        let found = state::first_difference(&etcd, &ours);
+        Ok(found.map(|(etcd, ours)| Difference {
+            call_count: calls.len(),
+            description: "the servers' data differs after the round".to_owned(),
+            outcomes: [etcd.to_owned(), ours.to_owned()],
+        }))
+    }
+}
+
+impl Harness for ServerPair<'_> {
+    async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String> {
+        let with_auth = calls.iter().any(|call| call.user.is_some());
+        let mut servers = self.prepare_round(with_auth).await?;
+        for (index, call) in calls.iter().enumerate() {
+            let method = &self.methods[&call.method];
+            let [etcd, ours] = &mut servers;
+            let (etcd, ours) = tokio::join!(etcd.call(call, method), ours.call(call, method));
+            if let Outcome::Rejected(_, message) = &etcd {
+                *self.stats.rejections.entry(message.clone()).or_default() += 1;
+            }
+            if etcd == ours && !matches!(etcd, Outcome::Exited(_)) {
+                continue;
+            }
+            if let Some(reason) = known_differences::reason(call, method, &etcd, &ours) {
+                *self.stats.accepted.entry(reason).or_default() += 1;
+                if etcd.is_rejected() && ours.is_rejected() {
+                    continue;
+                }
+                // After a known difference the servers' data may diverge, so reset both.
+                self.running = Some(servers);
+                servers = self.prepare_round(with_auth).await?;
+                continue;
+            }
+            self.running = Some(servers);
+            return Ok(Some(Difference {
+                call_count: index + 1,
+                description: call.method.clone(),
+                outcomes: [etcd.to_string(), ours.to_string()],
+            }));
+        }
+        let difference = self.compare_states(&mut servers, calls).await;
+        self.running = Some(servers);
+        difference
+    }
+
+    fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
+    async fn finish(&mut self) -> Result<Option<Difference>, String> {
+        let Some(mut servers) = self.running.take() else {
+            return Ok(None);
+        };
+        if servers
+            .iter_mut()
+            .any(|server| server.fleet.check_alive().is_err())
+        {
+            // The exit was already reported as a difference.
+            return Ok(None);
+        }
+        for server in &mut servers {
+            state::disable_auth(&mut server.client).await?;
+            let name = server.fleet.names().remove(0);
+            server.fleet.stop(&name).await?;
+            server.fleet.start(&name).await?;
+        }
+        self.compare_states(&mut servers, &[]).await
+    }
+}
+
+/// Clears both servers, brings them to the same revision, and enables authentication if requested.
+async fn begin_round(servers: &mut [RunningServer; 2], with_auth: bool) -> Result<(), String> {
+    let [etcd, ours] = servers;
+    let (etcd_revision, ours_revision) = tokio::join!(
+        state::clear(&mut etcd.client),
+        state::clear(&mut ours.client)
+    );
+    let (etcd_revision, ours_revision) = (etcd_revision?, ours_revision?);
+    let target = etcd_revision.max(ours_revision) + 1;
+    let (etcd_done, ours_done) = tokio::join!(
+        state::advance_revision(&mut etcd.client, etcd_revision, target),
+        state::advance_revision(&mut ours.client, ours_revision, target),
+    );
+    etcd_done.and(ours_done)?;
+    for server in servers {
+        server.initial_auth_revision = state::auth_revision(&mut server.client).await?;
+        server.added_member_id = MEMBER_ID_PLACEHOLDER;
+        if with_auth {
+            state::enable_auth(&mut server.client).await?;
+        }
+    }
+    Ok(())
+}
+
+impl RunningServer {
+    async fn start(directory: &Path, server: &Server) -> Result<Self, String> {
+        let directory = TempDir::new_in(directory).map_err(|error| error.to_string())?;
+        let mut fleet = Fleet::new(
+            directory.path(),
+            None,
+            ClientPool::new(0, Duration::ZERO, 0),
+        );
+        fleet.bootstrap(std::slice::from_ref(server)).await?;
+        let client = Client::new(&fleet.urls()[0])?;
+        Ok(Self {
+            fleet,
+            _directory: directory,
+            client,
+            added_member_id: MEMBER_ID_PLACEHOLDER,
+            initial_auth_revision: 0,
+        })
+    }
+
+    async fn call(&mut self, call: &Call, method: &Method) -> Outcome {
+        let message = substitute_member_id(call, self.added_member_id);
+        let result = self.client.call_as(call.user, &call.method, message).await;
+        if is_transport_error(&result) {
+            // A crashing server closes its connections before it exits, so wait briefly for the
+            // exit.
+            let exit = until("waiting for a member to exit", async || {
+                self.fleet.exited_member().ok_or_else(String::new)
+            });
+            let exit = tokio::time::timeout(Duration::from_secs(2), exit).await;
+            if let Ok(Ok((_, output))) = exit {
+                return Outcome::Exited(output);
+            }
+        }
+        if let Ok(messages) = &result {
+            self.follow_up(&call.method, messages).await;
+        }
+        outcome(&result, method)
+    }
+
+    /// Records the ID of an added member, and revokes a new lease that could expire during the run.
+    async fn follow_up(&mut self, method: &str, messages: &[Bytes]) {
+        let Some(message) = messages.first().cloned() else {
+            return;
+        };
+        match method {
+            "Cluster/MemberAdd" => {
+                let added = pb::MemberAddResponse::decode(message).unwrap_or_default();
+                self.added_member_id = added
+                    .member
+                    .map_or(MEMBER_ID_PLACEHOLDER, |member| member.id);
+            }
+            "Lease/LeaseGrant" => {
+                let granted = pb::LeaseGrantResponse::decode(message).unwrap_or_default();
+                if granted.ttl < TTL_MIN {
+                    let revoke = pb::LeaseRevokeRequest { id: granted.id }.encode_to_vec();
+                    let _ = self.client.call("Lease/LeaseRevoke", revoke.into()).await;
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the call's message with [`MEMBER_ID_PLACEHOLDER`] replaced by `added_member_id`. Member
+/// IDs are top-level fields, so no enclosing length changes.
+///
+/// `MemberAdd` is forced to add a learner, because a voter that never starts would cost the cluster
+/// its quorum.
+pub(super) fn substitute_member_id(call: &Call, added_member_id: u64) -> Bytes {
+    if call.service() != "Cluster" {
+        return call.message.clone();
+    }
+    let Some(mut fields) = parse(&call.message, None) else {
+        return call.message.clone();
+    };
+    for field in &mut fields {
+        if field.value == Value::Varint(MEMBER_ID_PLACEHOLDER) {
+            field.value = Value::Varint(added_member_id);
+        }
+    }
+    if call.method == "Cluster/MemberAdd" {
+        fields.push(Field::new(2, Value::Varint(1)));
+    }
+    encode(&fields).into()
+}
+
+fn outcome(result: &CallResult, method: &Method) -> Outcome {
+    match result {
+        Ok(messages) => {
+            let texts = messages
+                .iter()
+                .map(|message| normalize(message, &method.response));
+            Outcome::Succeeded(texts.collect::<Vec<_>>().join(" "))
+        }
+        Err(status) => Outcome::Rejected(status.code(), status.message().to_owned()),
+    }
+}

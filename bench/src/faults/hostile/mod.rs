@@ -1,0 +1,216 @@
+//! Abuse test: starts a member, sends it hostile traffic, and measures the latency of well-behaved
+//! clients.
+//!
+//! ```text
+//!   core A: the server and the well-behaved clients  ──►  measured latency
+//!   core B: the attacker process                     ──►  idle │ attack │ idle │ attack │ …
+//! ```
+//!
+//! Well-behaved clients use plaintext. TLS attacks go to a separate port of the same member.
+//!
+//! The attacker has its own core, so the results show only the work that it causes in the server.
+//! An optional baseline server gets the same attacks in alternating rounds. The test fails if a
+//! member exits, or does not serve requests after an attack.
+
+pub(crate) mod attacker;
+mod attacks;
+mod row;
+mod victims;
+mod wire;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::cluster::Cluster;
+use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
+use crate::usage::resident_bytes;
+use attacker::AttackerProcess;
+use attacks::Attack;
+use quorate_sim_real::retry::until;
+use row::{Round, Row, Summary};
+use tempfile::TempDir;
+use victims::Victims;
+
+/// Options of the `hostile` subcommand.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Server binary to start and attack. It must accept etcd's flags.
+    #[arg(long)]
+    server: PathBuf,
+    /// Baseline server binary, such as etcd, to put through the same attacks.
+    #[arg(long)]
+    beside: Option<PathBuf>,
+    /// Duration of each attack, and of the quiet period before it.
+    #[arg(long, default_value_t = 2_000)]
+    milliseconds: u64,
+    /// Number of rounds per attack and server. The median is reported.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// Run only the attacks whose name contains this text.
+    #[arg(long, default_value = "")]
+    only: String,
+    /// Number of requests that each of the four well-behaved clients keeps in flight, so that the
+    /// server is also busy between attacks. With 0, each client sends 100 requests per second.
+    #[arg(long, default_value_t = 0)]
+    in_flight: usize,
+    /// CPU core to pin the servers and the well-behaved clients to.
+    #[arg(long, default_value_t = 0)]
+    server_core: usize,
+    /// CPU core to pin the attackers to.
+    #[arg(long, default_value_t = 1)]
+    attacker_core: usize,
+    /// Extra arguments for the servers.
+    #[arg(last = true)]
+    extra: Vec<String>,
+}
+
+/// The interval between samples of the server's memory use.
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A server under attack, and its well-behaved clients.
+struct Target {
+    name: String,
+    cluster: Cluster,
+    address: SocketAddr,
+    /// The address of the member's TLS listener.
+    tls_address: SocketAddr,
+    victims: Victims,
+    /// The results of the attacks so far.
+    rows: Vec<Row>,
+}
+
+/// Runs the selected attacks. Returns `true` if the servers survive all of them.
+pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    // The server processes inherit this CPU affinity.
+    pin_to_core(options.server_core)?;
+    let directory = TempDir::new().map_err(|error| error.to_string())?;
+    let mut targets = Vec::new();
+    for server in std::iter::once(&options.server).chain(&options.beside) {
+        targets.push(Target::start(options, server, directory.path()).await?);
+    }
+    raise_priority();
+    set_realtime_priority();
+    let chosen = attacks::all();
+    let chosen = chosen
+        .into_iter()
+        .filter(|attack| attack.name.contains(&options.only));
+    println!("{}", Row::HEADER);
+    for attack in chosen {
+        match run_attack(options, &mut targets, attack).await {
+            Ok(rows) => println!("{rows}"),
+            Err(error) => {
+                println!("FAILED: {error}");
+                return Ok(false);
+            }
+        }
+    }
+    for target in &targets {
+        println!("{}", Summary::new(&target.name, &target.rows));
+    }
+    Ok(true)
+}
+
+/// Runs all rounds of one attack, alternating between the servers. Returns one table line per
+/// server.
+async fn run_attack(
+    options: &Options,
+    targets: &mut [Target],
+    attack: Attack,
+) -> Result<String, String> {
+    let mut rounds: Vec<_> = targets.iter().map(|_| Vec::new()).collect();
+    for _ in 0..options.rounds {
+        for (number, rounds) in rounds.iter_mut().enumerate() {
+            // Pause the other server, so that its leftover work from the last attack takes no CPU
+            // time from this one.
+            for (other, target) in targets.iter_mut().enumerate() {
+                target.cluster.pause(0, other != number);
+            }
+            let target = &mut targets[number];
+            let round = target.run_round(options, attack).await;
+            rounds.push(round.map_err(|error| format!("{}: {error}", target.name))?);
+        }
+    }
+    let mut lines = Vec::new();
+    for (target, rounds) in targets.iter_mut().zip(rounds) {
+        let row = Row::new(attack.name, &rounds);
+        lines.push(format!("  {:<9}{row}", target.name));
+        target.rows.push(row);
+    }
+    Ok(lines.join("\n"))
+}
+
+impl Target {
+    async fn start(options: &Options, server: &Path, directory: &Path) -> Result<Self, String> {
+        let name = server.file_name().unwrap_or_default().to_string_lossy();
+        let server_directory = directory.join(name.as_ref());
+        std::fs::create_dir_all(&server_directory).map_err(|error| error.to_string())?;
+        let mut cluster = Cluster::new(server, &server_directory, 1, &options.extra)?;
+        let tls_address = cluster.add_tls(0, directory)?;
+        cluster.start(0)?;
+        let url = cluster.client_urls().remove(0);
+        let address = url.trim_start_matches("http://");
+        let address = address
+            .parse()
+            .map_err(|_| format!("{url} is not a socket address"))?;
+        let victims = Victims::new(&url, options.in_flight)?;
+        until("waiting for the server to serve requests", async || {
+            victims.probe().await
+        })
+        .await?;
+        victims.fill().await?;
+        Ok(Self {
+            name: name.into_owned(),
+            cluster,
+            address,
+            tls_address,
+            victims,
+            rows: Vec::new(),
+        })
+    }
+
+    async fn wait_until_ready(&self, attack: Attack) -> Result<(), String> {
+        let ready = until("waiting for the server to serve requests", async || {
+            self.victims.probe().await
+        });
+        ready
+            .await
+            .map_err(|error| format!("{}: {error}", attack.name))
+    }
+
+    /// Measures one quiet period followed by one attack.
+    async fn run_round(&mut self, options: &Options, attack: Attack) -> Result<Round, String> {
+        let process = self.cluster.process_id(0);
+        let process = process.ok_or("the server was not started")?;
+        let time = Duration::from_millis(options.milliseconds);
+        let address = if attack.uses_tls() {
+            self.tls_address
+        } else {
+            self.address
+        };
+        let attackers =
+            AttackerProcess::prepare(attack, address, time, options.attacker_core).await?;
+        self.wait_until_ready(attack).await?;
+        let baseline = self.victims.measure(time, || {}).await;
+        let before = resident_bytes(process).1;
+        let mut peak = before;
+        let sample_memory = || peak = peak.max(resident_bytes(process).1);
+        let (counts, attacked) = tokio::join!(
+            attackers.launch(),
+            self.victims.measure(time, sample_memory)
+        );
+        let counts = counts?;
+        self.wait_until_ready(attack).await?;
+        if let Some((_, log)) = self.cluster.exited_member() {
+            return Err(format!("{}: the server exited:\n{log}", attack.name));
+        }
+        Ok(Round {
+            counts,
+            baseline,
+            attacked,
+            memory: [before, peak, resident_bytes(process).1],
+        })
+    }
+}

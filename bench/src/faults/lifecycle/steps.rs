@@ -1,0 +1,405 @@
+//! The steps of the cluster lifecycle test.
+
+use std::time::Duration;
+
+use crate::faults::filler::{fill_quota, fill_until};
+use crate::faults::step_runner::StepRunner;
+use crate::fleet::Fleet;
+use quorate_sim_real::network::Host;
+use quorate_sim_real::operator as api;
+use quorate_sim_real::retry::{until, until_with_attempt_timeout};
+use quorate_sim_real::server::Server;
+
+/// The value of `--snapshot-count`: the number of entries after which etcd compacts its Raft log.
+/// It then keeps `CATCHUP_ENTRIES` entries for slow followers.
+pub(super) const SNAPSHOT_COUNT: u64 = 500;
+pub(super) const CATCHUP_ENTRIES: u64 = 100;
+/// etcd discards Raft log entries in batches of this size.
+const ETCD_COMPACTION_BATCH: u64 = 100;
+/// A member that does not serve a linearizable read within this time is considered cut off from the
+/// quorum.
+const MINORITY_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Grows the cluster to `members` voters, by adding and promoting one learner at a time.
+pub(super) async fn grow(
+    runner: &mut StepRunner,
+    server: &Server,
+    members: u8,
+) -> Result<(), String> {
+    for size in 2..=members {
+        runner
+            .step(&format!("grow to {size}"), async |runner| {
+                runner.fleet.join(server).await
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Replaces every member with a new, empty one. The first member is removed while it is the leader,
+/// and the others as followers.
+pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Result<(), String> {
+    for (index, name) in runner.fleet.names().into_iter().enumerate() {
+        let is_leader = index == 0;
+        let last = runner.fleet.names().pop().expect("the cluster has members");
+        runner
+            .fleet
+            .transfer_leadership(if is_leader { &name } else { &last })
+            .await?;
+        runner.reset_downtime().await?;
+        let role = if is_leader {
+            "the leader"
+        } else {
+            "a follower"
+        };
+        runner
+            .step(&format!("replace {name}, {role}"), async |runner| {
+                runner.fleet.remove(&name).await?;
+                runner.fleet.join(server).await
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Kills the leader, deletes its data, and replaces it with a new member.
+pub(super) async fn lose_leader_disk(
+    runner: &mut StepRunner,
+    server: &Server,
+) -> Result<(), String> {
+    let leader = runner.fleet.leader().await?;
+    runner
+        .step(
+            "replace the leader after it loses its disk",
+            async |runner| {
+                runner.fleet.lose_disk(&leader)?;
+                runner.fleet.remove(&leader).await?;
+                runner.fleet.join(server).await
+            },
+        )
+        .await
+}
+
+/// Performs a rolling restart.
+pub(super) async fn restart_all(runner: &mut StepRunner) -> Result<(), String> {
+    for name in runner.fleet.names() {
+        runner
+            .step(&format!("rolling restart: {name}"), async |runner| {
+                runner.fleet.stop(&name).await?;
+                runner.fleet.start(&name).await
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+/// The way in which a follower is taken offline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outage {
+    Stopped,
+    Isolated,
+}
+
+/// Keeps a follower offline until the other members have compacted the log entries that it needs,
+/// then checks that it catches up from a snapshot.
+pub(super) async fn force_snapshot_catch_up(
+    runner: &mut StepRunner,
+    outage: Outage,
+) -> Result<(), String> {
+    let follower = runner.fleet.follower().await?;
+    let name = match outage {
+        Outage::Stopped => "follower stopped until it needs a snapshot",
+        Outage::Isolated => "follower isolated until it needs a snapshot",
+    };
+    runner.fleet.wait_for_log_retention_to_end().await;
+    runner
+        .step(name, async |runner| {
+            let follower_index = runner.fleet.index_of(&follower);
+            let snapshots = runner.fleet.member(&follower).snapshots_received();
+            match outage {
+                Outage::Stopped => runner.fleet.stop(&follower).await?,
+                Outage::Isolated => {
+                    runner.fleet.set_offline(follower_index, true);
+                    isolate(&runner.fleet, &follower, &Direction::BOTH);
+                    if !runner.fleet.member(&follower).is_etcd() {
+                        wait_until_disconnected(&runner.fleet, &follower).await?;
+                    }
+                }
+            }
+            let index = commit_index(&runner.fleet).await?;
+            let label = format!("writing until {follower} needs a snapshot");
+            let is_enough = async |fleet: &Fleet| is_log_compacted(fleet, index).await;
+            fill_until(&runner.fleet, &mut runner.write_log, &label, is_enough).await?;
+            match outage {
+                Outage::Stopped => runner.fleet.start(&follower).await?,
+                Outage::Isolated => {
+                    heal(&runner.fleet, &follower, &Direction::BOTH);
+                    runner.fleet.set_offline(follower_index, false);
+                    runner.fleet.wait_until_all_ready().await?;
+                }
+            }
+            if runner.fleet.member(&follower).snapshots_received() == snapshots {
+                return Err(format!("{follower} caught up without receiving a snapshot"));
+            }
+            runner.fleet.on_snapshot();
+            Ok(())
+        })
+        .await
+}
+
+/// Waits until an isolated member has dropped its peer connections. Until then, data already sent
+/// to it could still be delivered when the partition heals.
+///
+/// Callers skip this for etcd 3.7, which takes many minutes to drop them. The data that it is sent
+/// in the meantime is less than the test writes.
+async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
+    let member = fleet.member(name);
+    let others = others(fleet, name);
+    until(
+        &format!("waiting for {name} to lose contact with all peers"),
+        async || {
+            let kept = others
+                .iter()
+                .find(|other| !member.is_disconnected_from(fleet.member(other).id));
+            kept.map_or(Ok(()), |other| Err(format!("still connected to {other}")))
+        },
+    )
+    .await
+}
+
+/// Returns a Raft index that no offline member can have passed.
+async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
+    let urls = fleet.urls();
+    // This write follows every entry that was in flight to the offline member.
+    let put = async || api::put(&urls[0], "filler", b"small").await;
+    until("writing a value", put).await?;
+    let status = async || api::status(&urls[0]).await;
+    Ok(until("requesting a member's status", status)
+        .await?
+        .raft_index)
+}
+
+/// Whether every online member has discarded the Raft log entries that follow `index`.
+async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
+    let urls = fleet.urls();
+    for member in fleet.members() {
+        if !urls.contains(&member.client_url) {
+            continue;
+        }
+        // etcd serves followers from its in-memory log, and Quorate from its WAL files.
+        let is_compacted = if member.is_etcd() {
+            let label = format!("requesting the status of {}", member.name);
+            let status = until(&label, async || api::status(&member.client_url).await).await?;
+            let kept = SNAPSHOT_COUNT + CATCHUP_ENTRIES + 2 * ETCD_COMPACTION_BATCH;
+            status.raft_applied_index > index + kept
+        } else {
+            member.first_wal_index()? > index
+        };
+        if !is_compacted {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The directions of a member's traffic that a partition drops.
+struct Direction {
+    outbound: bool,
+    inbound: bool,
+}
+
+impl Direction {
+    const BOTH: Self = Self {
+        outbound: true,
+        inbound: true,
+    };
+    const OUTBOUND: Self = Self {
+        outbound: true,
+        inbound: false,
+    };
+    const INBOUND: Self = Self {
+        outbound: false,
+        inbound: true,
+    };
+}
+
+/// Runs the network partition steps: the leader is isolated fully, then in each direction, and
+/// finally the cluster is split with a bridge member.
+pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
+    for (name, direction) in [
+        ("leader isolated", Direction::BOTH),
+        ("leader's outbound traffic dropped", Direction::OUTBOUND),
+        ("leader's inbound traffic dropped", Direction::INBOUND),
+    ] {
+        let leader = runner.fleet.leader().await?;
+        runner
+            .step(name, async |runner| {
+                let index = runner.fleet.index_of(&leader);
+                isolate(&runner.fleet, &leader, &direction);
+                runner.fleet.set_offline(index, true);
+                // Wait until the other members have elected a new leader and serve reads.
+                runner.fleet.leader().await?;
+                api::revision(&runner.fleet.urls()).await?;
+                wait_until_reads_fail(runner, &leader).await?;
+                heal(&runner.fleet, &leader, &direction);
+                runner.fleet.set_offline(index, false);
+                Ok(())
+            })
+            .await?;
+    }
+    runner
+        .step("partition bridged by one member", bridged_partition)
+        .await
+}
+
+/// Splits the cluster into two groups, with one follower connected to both. The leader's group
+/// stays available.
+async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
+    let leader = runner.fleet.leader().await?;
+    let mut others = runner.fleet.names();
+    others.retain(|name| *name != leader);
+    let far = others.split_off(others.len() - (others.len() / 2));
+    others.pop();
+    others.push(leader);
+    for_pairs(&runner.fleet, &others, &far, |near, far| {
+        near.block_link_to(far);
+        far.block_link_to(near);
+    });
+    for name in &far {
+        let index = runner.fleet.index_of(name);
+        runner.fleet.set_offline(index, true);
+    }
+    for name in &far {
+        wait_until_reads_fail(runner, name).await?;
+    }
+    api::revision(&runner.fleet.urls()).await?;
+    for_pairs(&runner.fleet, &others, &far, |near, far| {
+        near.unblock_link_to(far);
+        far.unblock_link_to(near);
+    });
+    for name in &far {
+        let index = runner.fleet.index_of(name);
+        runner.fleet.set_offline(index, false);
+    }
+    Ok(())
+}
+
+/// Waits until a member stops serving linearizable reads, which confirms that the partition is
+/// effective.
+async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), String> {
+    let member = runner.fleet.member(name);
+    let label = format!("waiting for {name} to stop serving linearizable reads");
+    until_with_attempt_timeout(&label, 2 * MINORITY_READ_TIMEOUT, async || {
+        let read = tokio::time::timeout(MINORITY_READ_TIMEOUT, api::read(&member.client_url)).await;
+        match read {
+            Ok(Ok(revision)) => Err(format!("the member served a read at revision {revision}")),
+            _ => Ok(()),
+        }
+    })
+    .await
+}
+
+/// Drops traffic between a member and all other members in the given directions.
+fn isolate(fleet: &Fleet, name: &str, direction: &Direction) {
+    let others = others(fleet, name);
+    for_pairs(fleet, &[name.to_string()], &others, |own, other| {
+        if direction.outbound {
+            own.block_link_to(other);
+        }
+        if direction.inbound {
+            other.block_link_to(own);
+        }
+    });
+}
+
+/// Undoes [`isolate`].
+fn heal(fleet: &Fleet, name: &str, direction: &Direction) {
+    let others = others(fleet, name);
+    for_pairs(fleet, &[name.to_string()], &others, |own, other| {
+        if direction.outbound {
+            own.unblock_link_to(other);
+        }
+        if direction.inbound {
+            other.unblock_link_to(own);
+        }
+    });
+}
+
+fn others(fleet: &Fleet, name: &str) -> Vec<String> {
+    let mut others = fleet.names();
+    others.retain(|other| other != name);
+    others
+}
+
+fn for_pairs(fleet: &Fleet, left: &[String], right: &[String], act: impl Fn(&Host, &Host)) {
+    let host = |name: &str| {
+        let host = fleet.member(name).host();
+        host.expect("partitions require network namespaces").clone()
+    };
+    for left in left {
+        for right in right {
+            act(&host(left), &host(right));
+        }
+    }
+}
+
+/// Writes until the quota raises NOSPACE, then recovers as an operator would: compact, defragment
+/// and disarm the alarm.
+pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String> {
+    runner
+        .step("fill the quota, then free space", async |runner| {
+            let fleet = &runner.fleet;
+            fill_quota(fleet).await?;
+            let urls = fleet.urls();
+            let raised = until("waiting for the NOSPACE alarm", async || {
+                let alarms = api::alarms(&urls).await?;
+                if alarms.is_empty() {
+                    return Err("no alarm is active".to_string());
+                }
+                Ok(alarms)
+            })
+            .await?;
+            let result = api::put(&urls[0], "filler", b"small").await;
+            if result.is_ok() {
+                return Err(format!(
+                    "a write succeeded despite the active alarms {raised:?}"
+                ));
+            }
+            let revision = api::revision(&urls).await?;
+            runner.write_log.wait_for_revision(revision).await?;
+            api::compact(&urls, revision).await?;
+            for url in &urls {
+                api::defragment(url).await?;
+            }
+            // Disarm in a loop, because a member that reached its quota later may have raised its
+            // own alarm since.
+            until("waiting for writes to succeed again", async || {
+                for alarm in api::alarms(&urls).await? {
+                    api::disarm(&urls, alarm).await?;
+                }
+                api::put(&urls[0], "filler", b"small").await
+            })
+            .await?;
+            Ok(())
+        })
+        .await
+}
+
+/// Removes members until one is left, alternating between the leader and a follower.
+pub(super) async fn shrink(runner: &mut StepRunner) -> Result<(), String> {
+    while runner.fleet.names().len() > 1 {
+        let size = runner.fleet.names().len() - 1;
+        let (leaving, role) = if size.is_multiple_of(2) {
+            (runner.fleet.leader().await?, "the leader")
+        } else {
+            (runner.fleet.follower().await?, "a follower")
+        };
+        runner
+            .step(
+                &format!("shrink to {size}: remove {role}"),
+                async |runner| runner.fleet.remove(&leaving).await,
+            )
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! Migration test: moves a live cluster from etcd to Quorate and back, one member at a time, under
+//! load.
+//!
+//! For each member, a replacement joins as a learner, is promoted and becomes the leader, and then
+//! the old member is removed. All members must agree on `HashKV` after every step, and the client
+//! history is checked at the end.
+//!
+//! With `--plan`, members are instead migrated in place, following the output of
+//! `quoratectl check migration` (see [`plan`]).
+
+mod plan;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::faults::lifecycle::server;
+use crate::faults::step_runner::{LoadOptions, StepRunner};
+use quorate_sim_real::server::Server;
+
+/// Options of the `migrate` subcommand.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Path to the etcd binary.
+    #[arg(long)]
+    etcd: PathBuf,
+    /// Path to the quorate binary.
+    #[arg(long)]
+    server: PathBuf,
+    /// Number of members.
+    #[arg(long, default_value_t = 3)]
+    members: usize,
+    /// Number of times to migrate to Quorate and back.
+    #[arg(long, default_value_t = 1)]
+    rounds: usize,
+    /// Path to quoratectl. Migrate the members in place and roll back, following the plan that
+    /// `quoratectl check migration` prints.
+    #[arg(long, value_name = "QUORATECTL")]
+    plan: Option<PathBuf>,
+    /// Path to a binary that the plan refers to, such as `etcd-3.6=/usr/lib/etcd-3.6/etcd`. Used
+    /// with --plan. Can be repeated.
+    #[arg(long, value_name = "NAME=PATH", value_parser = plan::parse_binary_arg)]
+    program: Vec<(String, PathBuf)>,
+    #[command(flatten)]
+    load: LoadOptions,
+    /// Extra arguments for every member.
+    #[arg(last = true)]
+    extra: Vec<String>,
+}
+
+/// Migrates to Quorate and back. Returns `true` if there was no violation.
+pub(crate) async fn run(options: &Options) -> Result<bool, String> {
+    if let Some(quoratectl) = &options.plan {
+        return plan::follow(options, quoratectl).await;
+    }
+    let etcd = server(&options.etcd, &options.extra)?;
+    let ours = server(&options.server, &options.extra)?;
+    let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
+    for round in 1..=options.rounds {
+        replace_all(&mut runner, &ours, round).await?;
+        replace_all(&mut runner, &etcd, round).await?;
+    }
+    runner.finish().await
+}
+
+/// Replaces every member, including the leader, with a new member that runs `replacement`.
+async fn replace_all(
+    runner: &mut StepRunner,
+    replacement: &Server,
+    round: usize,
+) -> Result<(), String> {
+    for old in runner.fleet.names() {
+        let new = runner.fleet.next_name();
+        let name = &replacement.name;
+        runner
+            .step(&format!("{round}: {name} joins as {new}"), async |runner| {
+                runner.fleet.join(replacement).await
+            })
+            .await?;
+        runner
+            .step(&format!("{round}: {new} becomes leader"), async |runner| {
+                runner.fleet.transfer_leadership(&new).await
+            })
+            .await?;
+        runner
+            .step(&format!("{round}: {old} is removed"), async |runner| {
+                runner.fleet.remove(&old).await
+            })
+            .await?;
+    }
+    Ok(())
+}

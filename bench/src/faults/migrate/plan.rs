@@ -1,0 +1,199 @@
+//! Executes the plan from `quoratectl check migration` under load, and then its rollback.
+//!
+//! Commands run exactly as printed, except that binary names are resolved to paths. The rollback
+//! steps come from the plan printed before the migration, as they would for an operator.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use serde::Deserialize;
+
+use super::Options;
+use crate::faults::step_runner::StepRunner;
+use quorate_sim_real::retry::until;
+use quorate_sim_real::server::Server;
+
+/// The fields of `check migration -w json` that this test uses.
+#[derive(Debug, Deserialize)]
+struct Report {
+    ready: bool,
+    there: Vec<Step>,
+    back: Vec<Step>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Step {
+    member: String,
+    #[serde(rename = "do")]
+    act: Action,
+    command: Vec<String>,
+    shows: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Action {
+    Run,
+    Await,
+    Stop,
+    Start,
+}
+
+/// Runs the commands of a plan, resolving binary names to paths.
+struct CommandRunner {
+    binaries: Vec<(String, PathBuf)>,
+    /// The working directory of the commands, which holds any files that they create.
+    directory: tempfile::TempDir,
+}
+
+/// Parses a `NAME=PATH` argument.
+pub(super) fn parse_binary_arg(text: &str) -> Result<(String, PathBuf), String> {
+    let (name, path) = text.split_once('=').ok_or("expected NAME=PATH")?;
+    Ok((name.to_owned(), PathBuf::from(path)))
+}
+
+/// Migrates an etcd cluster to Quorate and rolls it back. Returns `true` if there was no violation.
+pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool, String> {
+    let mut known = options.program.clone();
+    known.push(("quorate".to_owned(), options.server.clone()));
+    known.push(("quoratectl".to_owned(), quoratectl.to_owned()));
+    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let commands = CommandRunner {
+        binaries: known,
+        directory,
+    };
+    let etcd = Server::new(&options.etcd, &options.extra)?;
+    let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
+    let report = commands.plan(&runner).await?;
+    if !report.ready || report.there.is_empty() {
+        return Err(format!(
+            "the migration plan is blocked or empty: {report:?}"
+        ));
+    }
+    execute(&mut runner, &commands, "migrate", &report.there).await?;
+    let moved = commands.plan(&runner).await?;
+    if !moved.ready || !moved.there.is_empty() {
+        return Err(format!(
+            "the migration is incomplete after following the plan: {moved:?}"
+        ));
+    }
+    execute(&mut runner, &commands, "roll back", &report.back).await?;
+    runner.finish().await
+}
+
+/// Executes the steps of a plan. Stopping a member, starting it and the command that follows are
+/// measured as one step.
+async fn execute(
+    runner: &mut StepRunner,
+    commands: &CommandRunner,
+    direction: &str,
+    steps: &[Step],
+) -> Result<(), String> {
+    for steps in steps.chunk_by(|step, _| matches!(step.act, Action::Stop | Action::Start)) {
+        let title = match steps {
+            [_, start, ..] => {
+                let binary = Path::new(&start.command[0]).file_name().unwrap_or_default();
+                format!("{direction}: {} runs {}", start.member, binary.display())
+            }
+            [step, ..] => format!("{direction}: {}", step.label()),
+            [] => unreachable!("chunks are never empty"),
+        };
+        runner
+            .step(&title, async |runner| {
+                for step in steps {
+                    commands.execute(runner, step).await?;
+                }
+                Ok(())
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+impl Step {
+    /// Returns the step's `quoratectl` subcommand and its arguments, without the leading flags and
+    /// endpoints.
+    fn label(&self) -> String {
+        let arguments = self.command.iter().skip(1);
+        let arguments =
+            arguments.skip_while(|argument| argument.starts_with("--") || argument.contains("://"));
+        arguments.cloned().collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl CommandRunner {
+    async fn plan(&self, runner: &StepRunner) -> Result<Report, String> {
+        let endpoints = runner.fleet.urls().join(",");
+        let command = [
+            "quoratectl",
+            "--endpoints",
+            &endpoints,
+            "check",
+            "migration",
+        ];
+        let command = command.into_iter().chain(["-w", "json"]).map(str::to_owned);
+        // Ignore the exit status, which only signals that the migration is blocked. The JSON output
+        // has the details.
+        let output = self.run(command.collect()).await?;
+        serde_json::from_slice(&output.stdout).map_err(|error| format!("{error}: {output:?}"))
+    }
+
+    async fn execute(&self, runner: &mut StepRunner, step: &Step) -> Result<(), String> {
+        match step.act {
+            Action::Stop => runner.fleet.stop(&step.member).await,
+            Action::Start => {
+                let (binary, arguments) = step
+                    .command
+                    .split_first()
+                    .ok_or("a step of the plan has no command")?;
+                let server = Server::new(&self.resolve(binary), &[])?;
+                runner
+                    .fleet
+                    .replace_binary(&step.member, &server, arguments.to_vec());
+                runner.fleet.start(&step.member).await
+            }
+            Action::Run => self.run_and_check(step).await,
+            Action::Await => until(&step.label(), async || self.run_and_check(step).await).await,
+        }
+    }
+
+    /// Runs a step's command. It must succeed and print the expected text, if any, at least once
+    /// per endpoint.
+    async fn run_and_check(&self, step: &Step) -> Result<(), String> {
+        let output = self.run(step.command.clone()).await?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let endpoints = step
+            .command
+            .iter()
+            .map(|argument| argument.matches("://").count());
+        let has_expected_output = step
+            .shows
+            .as_ref()
+            .is_none_or(|expected| text.matches(expected).count() >= endpoints.sum());
+        if output.status.success() && has_expected_output {
+            return Ok(());
+        }
+        Err(format!("{}: {output:?}", step.command.join(" ")))
+    }
+
+    async fn run(&self, command: Vec<String>) -> Result<Output, String> {
+        let (binary, arguments) = command
+            .split_first()
+            .ok_or("a step of the plan has no command")?;
+        let mut process = Command::new(self.resolve(binary));
+        process.args(arguments).current_dir(self.directory.path());
+        // Use a blocking thread, so the clients on this runtime keep running.
+        let output = tokio::task::spawn_blocking(move || process.output()).await;
+        let output = output.map_err(|error| error.to_string())?;
+        output.map_err(|error| format!("{binary}: {error}"))
+    }
+
+    /// Resolves a binary name from the plan to an absolute path. An unknown name is treated as a
+    /// path.
+    fn resolve(&self, name: &str) -> PathBuf {
+        let mut known = self.binaries.iter();
+        let found = known.find(|(known, _)| known == name);
+        let path = found.map_or_else(|| PathBuf::from(name), |(_, path)| path.clone());
+        std::path::absolute(&path).unwrap_or(path)
+    }
+}
