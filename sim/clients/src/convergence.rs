@@ -10,7 +10,7 @@ use quorate_sim::check::Violation;
 use quorate_sim::check::linearizability::{self, Read};
 use tokio::time::{Instant, sleep};
 
-use crate::checker::{LogChecker, MISSED_EVENT};
+use crate::checker::{LogChecker, MISSED_EVENT, only_revision};
 pub use crate::compat::convergence::*;
 use crate::recorder::HistoryRecorder;
 
@@ -138,10 +138,7 @@ pub async fn check_final_state(
             .await
             .map_err(unavailable)?;
         let header = response.header.take().unwrap_or_default();
-        response.header = Some(pb::ResponseHeader {
-            revision: header.revision,
-            ..pb::ResponseHeader::default()
-        });
+        response.header = Some(only_revision(&header));
         let read = Read {
             request: &everything,
             result: &Ok(response),

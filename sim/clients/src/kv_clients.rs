@@ -2,6 +2,7 @@
 //! compactions, one at a time, through the client library.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,14 +20,16 @@ use crate::workload::{ClientWorkload, RequestMix};
 
 /// Delay before a client's next request after a failed one.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The number of keys that black-box clients use. Few keys make conflicts frequent.
+const BLACK_BOX_KEYS: u64 = 8;
 
 struct KvClient<'w> {
     recorder: &'w HistoryRecorder,
     number: u64,
+    /// The number of requests sent so far.
     calls: u64,
     stream: Stream,
     client: Client,
-    mix: RequestMix,
     keys: u64,
     value_bytes_max: u64,
     /// The highest revision that this client has seen in a response.
@@ -48,33 +51,97 @@ pub async fn run_kv_client(
         calls: 0,
         stream,
         client,
-        mix,
         keys: workload.keys,
         value_bytes_max: workload.value_bytes_max,
         revision: 1,
     };
     while recorder.is_running() {
-        let think = mix.think.as_nanos() as u64;
-        sleep(Duration::from_nanos(caller.stream.with_tail(think))).await;
-        let outcome = caller.step().await;
-        match outcome {
-            Outcome::Answered(_) => {}
-            _ => sleep(RETRY_DELAY).await,
-        }
+        caller.think(mix.think).await;
+        let request = caller.sample_request(mix);
+        caller.call(request).await;
     }
 }
 
+/// Runs a key-value client whose every request the black-box checker can verify, for tests that
+/// cannot read the Raft log. Reads are linearizable, transactions compare a `mod_revision`, and
+/// nothing is compacted.
+///
+/// The client sends each request to the next of `urls`, until `stop` is set or the workload is
+/// stopped. `think` is the approximate mean delay between requests.
+pub async fn run_black_box_client(
+    recorder: Arc<HistoryRecorder>,
+    number: u64,
+    urls: Vec<String>,
+    think: Duration,
+    stop: Arc<AtomicBool>,
+) {
+    let mut caller = KvClient {
+        recorder: &recorder,
+        number,
+        calls: 0,
+        stream: recorder.stream(number),
+        client: recorder.connect_to(&urls),
+        keys: BLACK_BOX_KEYS,
+        value_bytes_max: 1,
+        revision: 1,
+    };
+    while recorder.is_running() && !stop.load(Ordering::Relaxed) {
+        caller.think(think).await;
+        let request = match caller.stream.below(20) {
+            0..7 => Request::Put(caller.sample_put()),
+            7..11 => Request::Txn(caller.read_for_swap().await),
+            11 => Request::Delete(caller.sample_delete()),
+            _ => Request::Range(caller.sample_keys()),
+        };
+        caller.client.rotate_endpoint();
+        caller.call(request).await;
+    }
+}
+
+/// Sends a key-value request through `client`, and records it in the history of client `number`.
+///
+/// # Panics
+///
+/// Panics if `request` is a lease or lock request.
+pub async fn send(
+    recorder: &HistoryRecorder,
+    number: u64,
+    client: &Client,
+    request: Request,
+) -> Outcome {
+    let future = async {
+        match request.clone() {
+            Request::Put(put) => client.put(put).await.map(CallResponse::Put),
+            Request::Delete(delete) => client.delete_range(delete).await.map(CallResponse::Delete),
+            Request::Txn(txn) => client.txn(txn).await.map(CallResponse::Txn),
+            Request::Range(range) => client.range(range).await.map(CallResponse::Range),
+            Request::Compact(compact) => client.compact(compact).await.map(CallResponse::Compact),
+            other => panic!("not a key-value request: {other:?}"),
+        }
+    };
+    recorder.record(number, request.clone(), future).await
+}
+
 impl KvClient<'_> {
-    async fn step(&mut self) -> Outcome {
+    async fn think(&mut self, mean: Duration) {
+        let delay = self.stream.with_tail(mean.as_nanos() as u64);
+        sleep(Duration::from_nanos(delay)).await;
+    }
+
+    /// Sends and records a request, and backs off if it fails.
+    async fn call(&mut self, request: Request) -> Outcome {
         self.calls += 1;
-        let RequestMix {
-            put,
-            delete,
-            txn,
-            range,
-            think: _,
-        } = self.mix;
-        let request = match self.stream.below(100) {
+        let outcome = send(self.recorder, self.number, &self.client, request).await;
+        match &outcome {
+            Outcome::Answered(response) => self.revision = self.revision.max(response.revision()),
+            _ => sleep(RETRY_DELAY).await,
+        }
+        outcome
+    }
+
+    fn sample_request(&mut self, mix: RequestMix) -> Request {
+        let (put, delete, txn, range) = (mix.put, mix.delete, mix.txn, mix.range);
+        match self.stream.below(100) {
             roll if roll < put => Request::Put(self.sample_put()),
             roll if roll < put + delete => Request::Delete(self.sample_delete()),
             roll if roll < put + delete + txn => Request::Txn(self.sample_txn()),
@@ -83,30 +150,34 @@ impl KvClient<'_> {
                 revision: (self.revision - self.stream.below(20) as i64).max(1),
                 physical: self.stream.chance(300_000),
             }),
-        };
-        let client = &self.client;
-        let future = async {
-            match request.clone() {
-                Request::Put(put) => client.put(put).await.map(CallResponse::Put),
-                Request::Delete(delete) => {
-                    client.delete_range(delete).await.map(CallResponse::Delete)
-                }
-                Request::Txn(txn) => client.txn(txn).await.map(CallResponse::Txn),
-                Request::Range(range) => client.range(range).await.map(CallResponse::Range),
-                Request::Compact(compact) => {
-                    client.compact(compact).await.map(CallResponse::Compact)
-                }
-                _ => unreachable!("key-value clients generate no lease or lock requests"),
-            }
-        };
-        let outcome = self
-            .recorder
-            .record(self.number, request.clone(), future)
-            .await;
-        if let Outcome::Answered(response) = &outcome {
-            self.revision = self.revision.max(response.revision());
         }
-        outcome
+    }
+
+    /// Reads a key, and returns a compare-and-swap that succeeds if the key is still unchanged. If
+    /// the read fails, the swap expects the key to be absent.
+    async fn read_for_swap(&mut self) -> pb::TxnRequest {
+        let key = self.key();
+        let mod_revision = match self.call(Request::Range(get(&key))).await {
+            Outcome::Answered(CallResponse::Range(read)) => {
+                read.kvs.first().map(|kv| kv.mod_revision)
+            }
+            _ => None,
+        };
+        let unchanged = pb::Compare {
+            target: CompareTarget::Mod.into(),
+            key: key.clone(),
+            target_union: Some(TargetUnion::ModRevision(mod_revision.unwrap_or(0))),
+            ..pb::Compare::default()
+        };
+        let put = pb::PutRequest {
+            key,
+            ..self.sample_put()
+        };
+        pb::TxnRequest {
+            compare: vec![unchanged],
+            success: vec![operation(Operation::RequestPut(put))],
+            failure: Vec::new(),
+        }
     }
 
     fn key(&mut self) -> Bytes {
@@ -116,7 +187,7 @@ impl KvClient<'_> {
     /// Returns a value that is unique to this client and call, so the checker can identify the
     /// write.
     fn value(&mut self) -> Bytes {
-        let mut value = format!("c{}-{}", self.number, self.calls).into_bytes();
+        let mut value = format!("c{}-{}", self.number, self.calls + 1).into_bytes();
         let padding = self.stream.below(self.value_bytes_max) as usize;
         value.resize(value.len() + padding, b'.');
         Bytes::from(value)
@@ -166,13 +237,7 @@ impl KvClient<'_> {
             target_union: Some(target_union),
             ..pb::Compare::default()
         };
-        let read = pb::RangeRequest {
-            key: put.key.clone(),
-            ..pb::RangeRequest::default()
-        };
-        let operation = |request| pb::RequestOp {
-            request: Some(request),
-        };
+        let read = get(&put.key);
         pb::TxnRequest {
             compare: vec![compare],
             success: vec![
@@ -189,23 +254,41 @@ impl KvClient<'_> {
         }
     }
 
+    /// Returns a linearizable read of one key or of all shared keys.
+    fn sample_keys(&mut self) -> pb::RangeRequest {
+        match self.stream.below(3) {
+            0 => pb::RangeRequest {
+                range_end: "l".into(),
+                ..get(&"k".into())
+            },
+            _ => get(&self.key()),
+        }
+    }
+
     fn sample_range(&mut self) -> pb::RangeRequest {
-        let (key, range_end) = match self.stream.below(3) {
-            0 => (Bytes::from_static(b"k"), Bytes::from_static(b"l")),
-            _ => (self.key(), Bytes::new()),
-        };
+        let keys = self.sample_keys();
         let revision = if self.stream.chance(100_000) {
             (self.revision - self.stream.below(30) as i64).max(1)
         } else {
             0
         };
         pb::RangeRequest {
-            key,
-            range_end,
             revision,
             serializable: self.stream.chance(250_000),
             limit: if self.stream.chance(200_000) { 3 } else { 0 },
-            ..pb::RangeRequest::default()
+            ..keys
         }
     }
+}
+
+fn get(key: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.clone(),
+        ..pb::RangeRequest::default()
+    }
+}
+
+fn operation(request: Operation) -> pb::RequestOp {
+    let request = Some(request);
+    pb::RequestOp { request }
 }

@@ -1,5 +1,6 @@
 //! Workload clients, a history recorder and checkers for clusters that are reached through sockets.
-//! The madsim tier (`sim/shell`) and the real-process tier (`sim/real`) share this crate.
+//! The madsim tier (`sim/shell`), the real-process tier (`sim/real`) and the fault tests of
+//! `quorate-bench` share this crate.
 //!
 //! ```text
 //!   scenario ─► ClientWorkload ─► KV, lease and watch clients ──client library──► members
@@ -7,6 +8,38 @@
 //!   LogChecker ◄── history ──┘                                                       │
 //!        ▲                                                                           │
 //!        └───────────────────────────── Raft logs ───────────────────────────────────┘
+//! ```
+//!
+//! The [`recorder`] collects a [`history`] of every call, which two checkers can verify.
+//! [`checker`] replays the members' Raft log on a reference model, and covers leases, locks and
+//! watches. [`black_box`] needs only the history, and covers keys. [`plan`] schedules a scenario's
+//! faults, and [`convergence`] ends a run.
+//!
+//! # Example
+//!
+//! A put returns revision 2. A later read that still sees revision 1 is a stale read:
+//!
+//! ```
+//! use quorate_proto::etcdserverpb as pb;
+//! use quorate_sim_clients::black_box;
+//! use quorate_sim_clients::history::{Call, CallResponse, Outcome, Request};
+//!
+//! let header = |revision| Some(pb::ResponseHeader { revision, ..Default::default() });
+//! let call = |client, invoked, request, response| {
+//!     let outcome = Outcome::Answered(response);
+//!     Call { client, invoked, returned: invoked + 10, request, outcome }
+//! };
+//! let put = Request::Put(pb::PutRequest { key: "k".into(), ..Default::default() });
+//! let written = CallResponse::Put(pb::PutResponse { header: header(2), prev_kv: None });
+//! let get = Request::Range(pb::RangeRequest { key: "k".into(), ..Default::default() });
+//! let empty = CallResponse::Range(pb::RangeResponse { header: header(1), ..Default::default() });
+//!
+//! let check_read_at = |invoked| {
+//!     let write = call(1, 0, put.clone(), written.clone());
+//!     black_box::history(&[write, call(2, invoked, get.clone(), empty.clone())]).check()
+//! };
+//! assert!(check_read_at(5).is_ok(), "a concurrent read may miss the put");
+//! assert!(check_read_at(20).is_err());
 //! ```
 #![forbid(unsafe_code)]
 

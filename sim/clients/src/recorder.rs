@@ -95,6 +95,12 @@ impl HistoryRecorder {
         client(endpoints, self.call_timeout)
     }
 
+    /// Returns a client for `urls`, which need not be among the recorder's members.
+    pub(crate) fn connect_to(&self, urls: &[String]) -> Client {
+        let endpoints = urls.iter().map(|url| endpoint(url));
+        client(endpoints.collect(), self.call_timeout)
+    }
+
     /// Awaits `call` and appends the request and its outcome to the history.
     pub(crate) async fn record(
         &self,

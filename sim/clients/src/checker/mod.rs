@@ -361,7 +361,7 @@ fn is_serializable(request: &Request) -> bool {
     matches!(request, Request::Range(range) if range.serializable)
 }
 
-fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {
+pub(crate) fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {
     pb::ResponseHeader {
         revision: header.revision,
         ..pb::ResponseHeader::default()
