@@ -6,13 +6,15 @@
 
 mod benchmarks;
 mod closed_output;
-mod cluster;
 mod conformance;
+mod error;
 mod faults;
+mod flags;
 mod fleet;
 mod http2;
-mod quantile;
 mod scheduling;
+mod server;
+mod stats;
 mod tls;
 mod usage;
 
@@ -78,14 +80,26 @@ fn main() -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn run() -> ExitCode {
-    let outcome = match Arguments::parse().command {
+    match execute(Arguments::parse().command).await {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(1),
+        Err(error) => {
+            eprintln!("Error: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Runs a subcommand. Returns `false` if it found a violation or a difference.
+async fn execute(command: Command) -> Result<bool, String> {
+    match command {
         Command::Differential(options) => differential::run(options).await,
         Command::Encodings(options) => encodings::run(&options).await,
         Command::Compare(options) => compare::run(&options).await,
         Command::Upkeep(options) => compare::upkeep::run(&options).await,
         Command::Memory(options) => memory::run(&options).await,
         Command::Kubernetes(options) => kubernetes::run(&options).await,
-        Command::Greedy(options) => compare::greedy::run(&options).await,
+        Command::Greedy(options) => compare::greedy::run(&options),
         Command::Pauses(options) => pauses::run(&options),
         Command::Floor(options) => floor::run(&options),
         Command::Load(options) => compare::load::run(&options),
@@ -95,13 +109,57 @@ async fn run() -> ExitCode {
         Command::HostileAttack(options) => hostile::attacker::run(&options).await,
         Command::Migrate(options) => migrate::run(&options).await,
         Command::AuthMatrix(options) => auth_matrix::run(&options).await,
-    };
-    match outcome {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
-        Err(error) => {
-            eprintln!("Error: {error}");
-            ExitCode::from(2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+    use clap::error::ErrorKind;
+
+    use super::*;
+
+    fn parse(line: &str) -> Result<Command, ErrorKind> {
+        let arguments = Arguments::try_parse_from(format!("quorate-bench {line}").split(' '));
+        arguments.map(|it| it.command).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn flag_definitions_are_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn zero_counts_are_usage_errors() {
+        for line in [
+            "load --work put --in-flight",
+            "load --work put --connections",
+            "load --work put --keys",
+            "compare --etcd e --connections",
+            "compare --etcd e --members",
+            "upkeep --etcd e --etcd-utl u --rounds",
+            "greedy --server s --in-flight",
+            "differential --round",
+        ] {
+            let error = |count| parse(&format!("{line} {count}")).err();
+            assert_eq!(error(0), Some(ErrorKind::ValueValidation), "{line}");
+            assert_eq!(error(1), None, "{line}");
+        }
+    }
+
+    #[tokio::test]
+    async fn existing_files_in_the_parent_directory_survive() {
+        for subcommand in ["compare", "upkeep --etcd-utl false", "memory"] {
+            let parent = tempfile::tempdir().unwrap();
+            let file = parent.path().join("unrelated");
+            std::fs::write(&file, "data").unwrap();
+            // `false` exits at once, which ends the benchmark and starts its cleanup.
+            let directory = parent.path().display();
+            let line = format!("{subcommand} --ours false --etcd false --directory {directory}");
+            let error = execute(parse(&line).unwrap()).await.unwrap_err();
+            assert!(error.contains("exited"), "{error}");
+            let left = parent.path().read_dir().unwrap();
+            assert!(left.map(|it| it.unwrap().path()).eq([file]), "{subcommand}");
         }
     }
 }

@@ -11,14 +11,8 @@ pub(crate) fn cpu_seconds(process: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     // The process name, in parentheses, may contain any character. The numeric fields follow it.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
-    let fields: Vec<_> = after_name.split_whitespace().collect();
-    let ticks = |at: usize| {
-        fields
-            .get(at)
-            .and_then(|field| field.parse::<f64>().ok())
-            .unwrap_or(0.0)
-    };
-    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
+    let user_and_system = after_name.split_whitespace().skip(11).take(2);
+    user_and_system.flat_map(str::parse::<f64>).sum::<f64>() / TICKS_PER_SECOND
 }
 
 /// Returns the CPU time of the calling thread, in seconds.
@@ -39,17 +33,19 @@ pub(crate) fn peak_bytes(process: u32) -> u64 {
     status_bytes(process, "VmHWM:")
 }
 
-/// Returns the resident set size of a process in bytes, as (total, excluding mapped files).
-pub(crate) fn resident_bytes(process: u32) -> (u64, u64) {
-    let field = |name| status_bytes(process, name);
-    (field("VmRSS:"), field("RssAnon:"))
+/// Returns the resident set size of a process in bytes, including mapped files.
+pub(crate) fn resident_bytes(process: u32) -> u64 {
+    status_bytes(process, "VmRSS:")
+}
+
+/// Returns the resident set size of a process in bytes, excluding mapped files.
+pub(crate) fn anonymous_bytes(process: u32) -> u64 {
+    status_bytes(process, "RssAnon:")
 }
 
 fn status_bytes(process: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with(field));
-    let number = line
-        .and_then(|line| line.split_whitespace().nth(1))
-        .and_then(|number| number.parse::<u64>().ok());
-    number.unwrap_or(0) * 1024
+    let kilobytes = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
+    kilobytes.unwrap_or(0) * 1024
 }

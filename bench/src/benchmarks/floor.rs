@@ -17,7 +17,8 @@ use clap::Args;
 
 use crate::benchmarks::kubernetes::Spread;
 use crate::benchmarks::stalls::Stalls;
-use crate::quantile::quantile_ms;
+use crate::error::Context as _;
+use crate::stats::quantile_ms;
 use crate::usage::thread_cpu_seconds;
 
 /// The size of a Kubernetes node heartbeat.
@@ -54,13 +55,12 @@ pub(crate) struct Options {
 /// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let directory = options.directory.clone().unwrap_or_else(std::env::temp_dir);
-    let fail = |error: io::Error| format!("{}: {error}", directory.display());
-    let mut wal = Wal::create(&directory).map_err(fail)?;
+    let mut wal = Wal::create(&directory).context(directory.display())?;
     let mut rounds = Vec::new();
     for number in 1..=options.rounds {
         eprintln!("round {number} of {}", options.rounds);
         let time = Duration::from_millis(options.milliseconds);
-        rounds.push(round(&mut wal, time).map_err(fail)?);
+        rounds.push(round(&mut wal, time).context(directory.display())?);
     }
     println!("| measurement | median (min to max) |\n|---|--:|");
     for (number, label) in LABELS.iter().enumerate() {
@@ -72,9 +72,9 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
 
 fn round(wal: &mut Wal, time: Duration) -> io::Result<[f64; LABELS.len()]> {
     let syncs = repeat(time, None, || wal.append(&[1; REQUEST_BYTES]))?;
-    let sync = quantile_ms(syncs.into_iter(), 0.5);
+    let sync = quantile_ms(syncs, 0.5);
     let (puts, _) = put(wal, time, None, 0)?;
-    let put_ms = quantile_ms(puts.into_iter(), 0.5);
+    let put_ms = quantile_ms(puts, 0.5);
     let (paced, _) = put(wal, time, Some(500), WATCHERS)?;
     let (_, cores) = put(wal, time, Some(1_500), WATCHERS)?;
     let started = Instant::now();
@@ -83,7 +83,7 @@ fn round(wal: &mut Wal, time: Duration) -> io::Result<[f64; LABELS.len()]> {
         sync,
         put_ms,
         put_ms / sync,
-        quantile_ms(paced.into_iter(), 0.99),
+        quantile_ms(paced, 0.99),
         cores,
         100.0
             * stalls

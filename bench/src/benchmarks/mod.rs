@@ -6,6 +6,8 @@ pub(crate) mod compare;
 pub(crate) mod floor;
 pub(crate) mod kubernetes;
 pub(crate) mod memory;
+mod output;
 pub(crate) mod pauses;
 mod row_keys;
 mod stalls;
+mod threads;

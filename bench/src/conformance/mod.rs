@@ -3,3 +3,4 @@
 pub(crate) mod auth_matrix;
 pub(crate) mod differential;
 pub(crate) mod encodings;
+mod random;

@@ -1,80 +1,129 @@
-//! The client pool of a fleet: a few clients per member, each pinned to that member.
-//!
-//! Pinning means that some write succeeds whenever any member can commit one, so an unreachable
-//! member never hides the availability of the others.
+//! The client workload of the fault tests, and statistics on its history. The clients and the
+//! history recorder come from `quorate-sim-clients`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
+use quorate_sim_clients::history::{Call, CallResponse, Outcome};
+use quorate_sim_clients::kv_clients::run_black_box_client;
+use quorate_sim_clients::recorder::HistoryRecorder;
+use tokio::task::JoinSet;
 
-use crate::faults::recorded::{ClientConfig, HistoryRecorder, client, connect};
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Clients that start and stop as members join and leave.
-pub(crate) struct ClientPool {
-    pub(crate) recorder: Arc<HistoryRecorder>,
-    /// Client URLs of the online voters, from which the write history may be read.
-    pub(crate) online_urls: Arc<Mutex<Vec<String>>>,
-    clients_per_member: usize,
+/// Groups of clients that start and stop as members join and leave.
+pub(super) struct ClientPool {
+    pub(super) recorder: Arc<HistoryRecorder>,
+    clients_per_group: usize,
     think_time: Duration,
-    seed: u64,
-    clients_created: usize,
-    /// The flag that stops each member's clients, by the member's client URL.
-    stop_flags: BTreeMap<String, Arc<AtomicBool>>,
-    tasks: Vec<JoinHandle<()>>,
+    /// The flag that stops each group, by the group's endpoints.
+    stop_flags: BTreeMap<Vec<String>, Arc<AtomicBool>>,
+    tasks: JoinSet<()>,
 }
 
 impl ClientPool {
-    pub(crate) fn new(clients_per_member: usize, think_time: Duration, seed: u64) -> Self {
+    pub(super) fn new(clients_per_group: usize, think_time: Duration, seed: u64) -> Self {
         Self {
-            recorder: HistoryRecorder::new(),
-            online_urls: Arc::default(),
-            clients_per_member,
+            recorder: Arc::new(HistoryRecorder::new(seed, [], REQUEST_TIMEOUT, |_| {})),
+            clients_per_group,
             think_time,
-            seed,
-            clients_created: 0,
             stop_flags: BTreeMap::new(),
-            tasks: Vec::new(),
+            tasks: JoinSet::new(),
         }
     }
 
-    /// Starts the clients of the member at `url`.
-    pub(crate) fn attach(&mut self, url: &str) -> Result<(), String> {
-        let is_done = Arc::new(AtomicBool::new(false));
-        for _ in 0..self.clients_per_member {
-            let config = ClientConfig {
-                number: self.clients_created,
-                seed: self.seed,
-                think_time: self.think_time,
-                is_done: Arc::clone(&is_done),
-            };
-            self.clients_created += 1;
-            let members = vec![connect(url)?];
-            let work = client(Arc::clone(&self.recorder), config, members);
-            self.tasks.push(tokio::spawn(work));
+    /// Starts a group of clients that spread their requests over `urls`.
+    pub(super) fn attach(&mut self, urls: Vec<String>) {
+        let stop = Arc::new(AtomicBool::new(false));
+        for _ in 0..self.clients_per_group {
+            // Finished tasks stay in the set until `stop`, so numbers are never reused.
+            let number = self.tasks.len() as u64;
+            let (recorder, stop) = (Arc::clone(&self.recorder), Arc::clone(&stop));
+            let client =
+                run_black_box_client(recorder, number, urls.clone(), self.think_time, stop);
+            self.tasks.spawn(client);
         }
-        let earlier = self.stop_flags.insert(url.to_string(), is_done);
-        assert!(earlier.is_none(), "the member already has clients");
-        Ok(())
+        let earlier = self.stop_flags.insert(urls, stop);
+        assert!(earlier.is_none(), "the members already have clients");
     }
 
-    /// Signals a member's clients to stop after their current request.
-    pub(crate) fn detach(&mut self, url: &str) {
-        if let Some(is_done) = self.stop_flags.remove(url) {
-            is_done.store(true, Ordering::Relaxed);
+    /// Signals the group that uses `urls` to stop after its current requests.
+    pub(super) fn detach(&mut self, urls: &[String]) {
+        if let Some(stop) = self.stop_flags.remove(urls) {
+            stop.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Stops all clients and waits for them to finish.
-    pub(crate) async fn stop(&mut self) -> Result<(), String> {
-        for is_done in std::mem::take(&mut self.stop_flags).into_values() {
-            is_done.store(true, Ordering::Relaxed);
+    /// Stops all clients and waits until their last requests are in the history.
+    pub(super) async fn stop(&mut self) {
+        self.recorder.stop();
+        std::mem::take(&mut self.tasks).join_all().await;
+    }
+
+    /// Returns the completion time of every acknowledged put, in nanoseconds and in order.
+    pub(super) fn put_times(&self) -> Vec<u64> {
+        let history = self.recorder.history();
+        let puts = history.calls.iter().filter(|call| match &call.outcome {
+            Outcome::Answered(CallResponse::Txn(txn)) => txn.succeeded,
+            outcome => matches!(outcome, Outcome::Answered(CallResponse::Put(_))),
+        });
+        puts.map(|call| call.returned).collect()
+    }
+}
+
+/// Returns the write downtime between `since_ns` and `now_ns`: the longest interval without an
+/// acknowledged put. An interval that began before `since_ns` counts from its start.
+pub(super) fn write_downtime(put_times: &[u64], since_ns: u64, now_ns: u64) -> Duration {
+    let times = [&[0], put_times, &[now_ns]].concat();
+    let gaps = times.windows(2).filter(|gap| gap[1] > since_ns);
+    Duration::from_nanos(gaps.map(|gap| gap[1] - gap[0]).max().unwrap_or(0))
+}
+
+/// Counts the failed calls, as (rejected by a server, all others). The others, such as timeouts,
+/// got no verdict from a server.
+pub(super) fn count_failures(calls: &[Call]) -> (usize, usize) {
+    let is_rejected = calls.iter().filter_map(|call| match &call.outcome {
+        Outcome::Answered(_) => None,
+        Outcome::NotSent => Some(false),
+        Outcome::Refused(error) | Outcome::Unknown(error) => {
+            Some(error.starts_with("etcdserver: ") && !error.contains("timed out"))
         }
-        for task in self.tasks.drain(..) {
-            task.await.map_err(|error| error.to_string())?;
-        }
-        Ok(())
+    });
+    let (rejected, others): (Vec<_>, Vec<_>) = is_rejected.partition(|it| *it);
+    (rejected.len(), others.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_sim_clients::history::Request;
+
+    use super::*;
+
+    #[test]
+    fn downtime_spanning_two_steps_counts_in_both() {
+        assert_eq!(write_downtime(&[10, 40], 0, 60).as_nanos(), 30);
+        assert_eq!(write_downtime(&[10, 40, 100], 60, 101).as_nanos(), 60);
+        assert_eq!(write_downtime(&[10, 40, 100], 101, 110).as_nanos(), 10);
+        assert_eq!(write_downtime(&[10, 40, 100], 101, 300).as_nanos(), 200);
+    }
+
+    #[test]
+    fn rejections_are_counted_separately_from_unknown_outcomes() {
+        let errors = [
+            "etcdserver: mvcc: database space exceeded",
+            "etcdserver: request timed out",
+            "connection closed",
+            "context deadline exceeded",
+        ];
+        let calls = errors.map(|error| Call {
+            client: 0,
+            invoked: 0,
+            returned: 0,
+            request: Request::KeepAlive(1),
+            outcome: Outcome::Unknown(error.into()),
+        });
+        assert_eq!(count_failures(&calls), (1, 3));
     }
 }

@@ -2,20 +2,19 @@
 //! client history for linearizability.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use clap::Args;
-use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb as pb;
+use quorate_sim_real::operator as api;
+use quorate_testkit::{Cluster, Member, Signal};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::Cluster;
-use crate::faults::recorded::{self, ClientConfig, HistoryRecorder};
-use quorate_sim_real::retry::until_with_attempt_timeout;
+use super::check::check;
+use super::client_pool::ClientPool;
+use super::step_runner::with_log_location;
+use crate::error::Context as _;
+use crate::flags::positive;
 
 /// Options of the `kill` subcommand.
 #[derive(Args)]
@@ -27,7 +26,7 @@ pub(crate) struct Options {
     #[arg(long)]
     directory: Option<PathBuf>,
     /// Number of members.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
     members: usize,
     /// Number of faults to inject.
     #[arg(long, default_value_t = 50)]
@@ -48,47 +47,21 @@ pub(crate) struct Options {
 
 /// Runs the test. Returns `true` if there was no violation.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
-    let temporary = std::env::temp_dir().join(format!(
-        "quorate-kill-{}-{}",
-        std::process::id(),
-        options.seed
-    ));
+    let name = format!("quorate-kill-{}-{}", std::process::id(), options.seed);
+    let temporary = std::env::temp_dir().join(name);
     let directory = options.directory.clone().unwrap_or(temporary);
-    std::fs::create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-    let mut cluster = Cluster::new(&options.binary, &directory, options.members, &options.extra)?;
-    for number in 0..cluster.size() {
-        cluster.start(number)?;
-    }
-    wait_until_ready(&cluster.client_urls()).await?;
-    let recorder = HistoryRecorder::new();
-    let is_done = Arc::new(AtomicBool::new(false));
-    let mut clients = Vec::new();
-    for number in 0..options.clients {
-        let members = cluster
-            .client_urls()
-            .iter()
-            .map(|url| recorded::connect(url))
-            .collect::<Result<Vec<_>, _>>()?;
-        let config = ClientConfig {
-            number,
-            seed: options.seed,
-            think_time: Duration::ZERO,
-            is_done: Arc::clone(&is_done),
-        };
-        clients.push(tokio::spawn(recorded::client(
-            Arc::clone(&recorder),
-            config,
-            members,
-        )));
-    }
-    let injected = inject_faults(&mut cluster, &options).await;
-    is_done.store(true, Ordering::Relaxed);
-    for client in clients {
-        client.await.map_err(|error| error.to_string())?;
-    }
-    injected?;
+    std::fs::create_dir(&directory).context(directory.display())?;
+    let mut cluster =
+        Cluster::new(&options.binary, &directory, options.members).with_args(&options.extra);
+    cluster.try_launch()?;
+    wait_until_ready(&mut cluster).await?;
     let urls = cluster.client_urls();
-    let verdict = recorded::check(&urls, &recorder, None, options.history.as_deref()).await;
+    let mut clients = ClientPool::new(options.clients, Duration::ZERO, options.seed);
+    clients.attach(urls.clone());
+    let injected = inject_faults(&mut cluster, &options).await;
+    clients.stop().await;
+    injected?;
+    let verdict = check(&urls, &clients.recorder, None, options.history.as_deref()).await;
     drop(cluster);
     match verdict {
         Ok(report) => {
@@ -99,10 +72,7 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
             Ok(true)
         }
         Err(violation) => {
-            println!(
-                "VIOLATION {violation}\ndata and logs are in {}",
-                directory.display()
-            );
+            println!("VIOLATION {}", with_log_location(&violation, &directory));
             Ok(false)
         }
     }
@@ -114,37 +84,40 @@ async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), S
     let mut longest = Duration::ZERO;
     for fault in 1..=options.faults {
         tokio::time::sleep(Duration::from_millis(random.random_range(100..1500))).await;
-        let number = random.random_range(0..cluster.size());
+        let number = random.random_range(0..cluster.len());
         let downtime = Duration::from_millis(random.random_range(0..2500));
         let name = match random.random_range(0..10) {
             0..5 => {
-                cluster.kill(number);
+                cluster[number].kill();
                 tokio::time::sleep(downtime).await;
-                cluster.start(number)?;
+                cluster[number].try_launch()?;
                 format!("kill -9 of member {number}")
             }
             5..7 => {
-                (0..cluster.size()).for_each(|number| cluster.kill(number));
+                cluster.iter_mut().for_each(Member::kill);
                 tokio::time::sleep(downtime / 4).await;
-                (0..cluster.size()).try_for_each(|number| cluster.start(number))?;
+                cluster.try_launch()?;
                 "kill -9 of all members".to_string()
             }
             _ => {
                 let leader = leader(&cluster.client_urls()).await.unwrap_or(number);
-                cluster.pause(leader, true);
+                cluster[leader].signal(Signal::STOP);
                 tokio::time::sleep(downtime + Duration::from_millis(500)).await;
-                cluster.pause(leader, false);
+                cluster[leader].signal(Signal::CONT);
                 format!("pause of the leader, member {leader}")
             }
         };
         let started = Instant::now();
-        wait_until_ready(&cluster.client_urls()).await?;
+        wait_until_ready(cluster)
+            .await
+            .context(format_args!("after fault {fault}"))?;
         longest = longest.max(started.elapsed());
         eprintln!(
             "fault {fault}: {name}; recovered in {:.1?}",
             started.elapsed()
         );
-        if let Some((number, log)) = cluster.exited_member() {
+        if let Some(number) = cluster.exited_member() {
+            let log = cluster[number].log().last_lines();
             return Err(format!(
                 "member {number} exited unexpectedly after fault {fault}:\n{log}"
             ));
@@ -155,22 +128,9 @@ async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), S
 }
 
 /// Waits until every member serves a linearizable read.
-async fn wait_until_ready(urls: &[String]) -> Result<(), String> {
-    for url in urls {
-        let mut client = recorded::connect(url)?;
-        until_with_attempt_timeout(
-            &format!("waiting for {url} to serve requests"),
-            Duration::from_secs(2),
-            async || {
-                let get = pb::RangeRequest {
-                    key: Bytes::from_static(b"probe"),
-                    ..Default::default()
-                };
-                let response = client.range(get).await;
-                response.map_err(|status| status.to_string())
-            },
-        )
-        .await?;
+async fn wait_until_ready(cluster: &mut Cluster) -> Result<(), String> {
+    for member in cluster.iter_mut() {
+        member.wait_until_serving().await?;
     }
     Ok(())
 }
@@ -178,13 +138,8 @@ async fn wait_until_ready(urls: &[String]) -> Result<(), String> {
 /// Returns the index of the current leader, if it can be determined.
 async fn leader(urls: &[String]) -> Option<usize> {
     for (number, url) in urls.iter().enumerate() {
-        let mut client = MaintenanceClient::connect(url.clone()).await.ok()?;
-        let status = client.status(pb::StatusRequest {}).await.ok()?.into_inner();
-        if status.leader != 0
-            && status
-                .header
-                .is_some_and(|header| header.member_id == status.leader)
-        {
+        let status = api::status(url).await.ok()?;
+        if status.leader != 0 && status.header?.member_id == status.leader {
             return Some(number);
         }
     }

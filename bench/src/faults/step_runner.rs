@@ -1,32 +1,32 @@
 //! Runs a sequence of operator steps on a cluster under load. After each step, it checks that the
 //! members agree, and reports the step's duration and write downtime.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-
-use super::client_pool::ClientPool;
-use crate::faults::recorded::check::{Agreed, check_hashes_agree};
-use crate::faults::recorded::{WriteLog, check};
-use crate::fleet::Fleet;
 use quorate_sim_real::network::Network;
 use quorate_sim_real::operator as api;
-use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
+use quorate_testkit::retry::until;
+
+use super::check::{Agreed, check, check_hashes_agree};
+use super::client_pool::{ClientPool, count_failures, write_downtime};
+use super::write_log::WriteLog;
+use crate::error::Context as _;
+use crate::fleet::Fleet;
 
 /// Options for the client workload and the output files.
 #[derive(Args, Clone)]
-pub(crate) struct LoadOptions {
+pub(super) struct LoadOptions {
     /// Directory for the members' data. It must not exist yet. Defaults to a temporary directory.
     #[arg(long)]
     directory: Option<PathBuf>,
     /// Number of clients per member.
     #[arg(long, default_value_t = 2)]
     clients: usize,
-    /// Time that a client waits after each operation, in milliseconds.
+    /// Average time that a client waits between operations, in milliseconds.
     #[arg(long, default_value_t = 10)]
     rest: u64,
     /// Seed for the workload.
@@ -40,18 +40,29 @@ pub(crate) struct LoadOptions {
 
 /// The measurements of one step.
 #[derive(Clone, Debug)]
-pub(crate) struct StepResult {
-    pub(crate) step: String,
-    pub(crate) duration: Duration,
+pub(super) struct StepResult {
+    pub(super) step: String,
     /// The longest interval in which no client's put succeeded.
-    pub(crate) write_downtime: Duration,
+    pub(super) write_downtime: Duration,
+}
+
+impl StepResult {
+    fn downtime_ms(&self) -> f64 {
+        self.write_downtime.as_secs_f64() * 1000.0
+    }
 }
 
 /// A cluster under load, and the results of the steps that it has run.
-pub(crate) struct StepRunner {
-    pub(crate) fleet: Fleet,
-    pub(crate) write_log: WriteLog,
-    pub(crate) rows: Vec<StepResult>,
+///
+/// Each member has its own clients. Some write therefore succeeds whenever any member can commit
+/// one, and an unreachable member never hides the availability of the others.
+pub(super) struct StepRunner {
+    pub(super) fleet: Fleet,
+    pub(super) write_log: WriteLog,
+    pub(super) rows: Vec<StepResult>,
+    clients: ClientPool,
+    /// The start of the interval in which the next step's write downtime is measured.
+    measured_since_ns: u64,
     directory: PathBuf,
     is_temporary: bool,
     history: Option<PathBuf>,
@@ -59,23 +70,29 @@ pub(crate) struct StepRunner {
 
 impl StepRunner {
     /// Bootstraps a cluster of `size` members and starts the client workload.
-    pub(crate) async fn start(
+    pub(super) async fn start(
         load: &LoadOptions,
         server: &Server,
         size: usize,
-        network: Option<std::rc::Rc<Network>>,
+        network: Option<Rc<Network>>,
     ) -> Result<Self, String> {
         let name = format!("quorate-trial-{}", std::process::id());
         let temporary = std::env::temp_dir().join(name);
         let directory = load.directory.clone().unwrap_or(temporary);
         let directory = directory.with_added_extension(&server.name);
-        std::fs::create_dir(&directory)
-            .map_err(|error| format!("{}: {error}", directory.display()))?;
-        let clients = ClientPool::new(load.clients, Duration::from_millis(load.rest), load.seed);
-        let write_log = WriteLog::start(Arc::clone(&clients.online_urls));
+        std::fs::create_dir(&directory).context(directory.display())?;
+        let fleet = Fleet::bootstrap(&directory, network, &vec![server.clone(); size]).await;
+        let fleet = fleet.map_err(|error| with_log_location(&error, &directory))?;
+        let mut clients =
+            ClientPool::new(load.clients, Duration::from_millis(load.rest), load.seed);
+        for url in fleet.urls() {
+            clients.attach(vec![url]);
+        }
         let mut runner = Self {
-            fleet: Fleet::new(&directory, network, clients),
-            write_log,
+            write_log: WriteLog::start(fleet.subscribe_to_urls()),
+            fleet,
+            clients,
+            measured_since_ns: 0,
             rows: Vec::new(),
             directory,
             is_temporary: load.directory.is_none(),
@@ -84,8 +101,6 @@ impl StepRunner {
                 .as_ref()
                 .map(|file| file.with_added_extension(&server.name)),
         };
-        let bootstrapped = runner.fleet.bootstrap(&vec![server.clone(); size]).await;
-        bootstrapped.map_err(|error| runner.with_log_location(&error))?;
         runner.reset_downtime().await?;
         println!(
             "{}: {size} member(s), {} clients each",
@@ -98,9 +113,23 @@ impl StepRunner {
         Ok(runner)
     }
 
+    /// Adds a member that runs `server`, and starts its clients.
+    pub(super) async fn join(&mut self, server: &Server) -> Result<(), String> {
+        let url = self.fleet.join(server).await?;
+        self.clients.attach(vec![url]);
+        Ok(())
+    }
+
+    /// Stops a member's clients and removes it from the cluster.
+    pub(super) async fn remove(&mut self, name: &str) -> Result<(), String> {
+        let url = &self.fleet.member(name).process.client_url;
+        self.clients.detach(std::slice::from_ref(url));
+        self.fleet.remove(name).await
+    }
+
     /// Runs `work` as one step, then waits until all members serve reads, their hashes agree, and
     /// client writes succeed.
-    pub(crate) async fn step(
+    pub(super) async fn step(
         &mut self,
         name: &str,
         work: impl AsyncFnOnce(&mut Self) -> Result<(), String>,
@@ -110,23 +139,15 @@ impl StepRunner {
             Ok(()) => self.settle().await,
             Err(error) => Err(error),
         };
-        let agreed =
-            outcome.map_err(|error| self.with_log_location(&format!("{name}: {error}")))?;
-        let now = Instant::now();
-        let downtime = &self.fleet.clients.recorder.downtime;
+        let agreed = outcome.context(name);
+        let agreed = agreed.map_err(|error| with_log_location(&error, &self.directory))?;
         let row = StepResult {
             step: name.to_string(),
-            duration: started.elapsed(),
-            write_downtime: downtime
-                .lock()
-                .expect("the lock is not poisoned")
-                .take_longest(now),
+            write_downtime: self.take_downtime(),
         };
+        let (seconds, downtime_ms) = (started.elapsed().as_secs_f64(), row.downtime_ms());
         println!(
-            "  {:<44} {:>7.1} s {:>12.0} ms   {:08x}",
-            row.step,
-            row.duration.as_secs_f64(),
-            row.write_downtime.as_secs_f64() * 1000.0,
+            "  {name:<44} {seconds:>7.1} s {downtime_ms:>12.0} ms   {:08x}",
             agreed.hash
         );
         self.rows.push(row);
@@ -135,25 +156,22 @@ impl StepRunner {
 
     /// Waits for a client write to succeed, then discards the downtime measured so far, so that no
     /// step is charged for it.
-    pub(crate) async fn reset_downtime(&mut self) -> Result<(), String> {
+    pub(super) async fn reset_downtime(&mut self) -> Result<(), String> {
         self.wait_for_client_write().await?;
-        let downtime = &self.fleet.clients.recorder.downtime;
-        downtime
-            .lock()
-            .expect("the lock is not poisoned")
-            .take_longest(Instant::now());
+        self.take_downtime();
         Ok(())
+    }
+
+    /// Returns the write downtime since the previous call.
+    fn take_downtime(&mut self) -> Duration {
+        let now_ns = self.clients.recorder.now_ns();
+        let since_ns = std::mem::replace(&mut self.measured_since_ns, now_ns);
+        write_downtime(&self.clients.put_times(), since_ns, now_ns)
     }
 
     /// Waits for the next successful client write, which ends any ongoing downtime.
     async fn wait_for_client_write(&self) -> Result<(), String> {
-        let downtime = &self.fleet.clients.recorder.downtime;
-        let write_count = || {
-            downtime
-                .lock()
-                .expect("the lock is not poisoned")
-                .write_count()
-        };
+        let write_count = || self.clients.put_times().len();
         let before = write_count();
         until("waiting for a client write to succeed", async || {
             if write_count() == before {
@@ -175,22 +193,19 @@ impl StepRunner {
 
     /// Stops the workload and checks the recorded history. Returns `true` if there was no
     /// violation.
-    pub(crate) async fn finish(mut self) -> Result<bool, String> {
-        self.fleet.clients.stop().await?;
+    pub(super) async fn finish(mut self) -> Result<bool, String> {
+        self.clients.stop().await;
         let urls = self.fleet.urls();
-        let recorder = Arc::clone(&self.fleet.clients.recorder);
+        let recorder = &self.clients.recorder;
         let file = self.history.as_deref();
-        let verdict = check(&urls, &recorder, Some(&mut self.write_log), file).await;
+        let verdict = check(&urls, recorder, Some(&mut self.write_log), file).await;
         let longest = self.rows.iter().max_by_key(|row| row.write_downtime);
         if let Some(row) = longest {
-            let ms = row.write_downtime.as_secs_f64() * 1000.0;
+            let ms = row.downtime_ms();
             println!("  longest write downtime: {ms:.0} ms ({})", row.step);
         }
-        println!(
-            "  failed requests: {} rejected, {} with an unknown outcome",
-            recorder.rejected.load(Ordering::Relaxed),
-            recorder.unknown.load(Ordering::Relaxed)
-        );
+        let (rejected, unknown) = count_failures(&recorder.history().calls);
+        println!("  failed requests: {rejected} rejected, {unknown} with an unknown outcome");
         match verdict {
             Ok(report) => {
                 println!("  {report}");
@@ -201,20 +216,20 @@ impl StepRunner {
                 Ok(true)
             }
             Err(violation) => {
-                let text = self.with_log_location(&violation);
+                let text = with_log_location(&violation, &self.directory);
                 println!("VIOLATION {text}");
                 Ok(false)
             }
         }
     }
+}
 
-    fn with_log_location(&self, error: &str) -> String {
-        format!("{error}\ndata and logs are in {}", self.directory.display())
-    }
+pub(super) fn with_log_location(error: &str, directory: &Path) -> String {
+    format!("{error}\ndata and logs are in {}", directory.display())
 }
 
 /// Formats a table that compares the write downtime of two runs, with `theirs` as the baseline.
-pub(crate) fn table(ours: &[StepResult], theirs: &[StepResult], names: [&str; 2]) -> String {
+pub(super) fn table(ours: &[StepResult], theirs: &[StepResult], names: [&str; 2]) -> String {
     let mut text = format!(
         "  {:<44} {:>14} {:>14} {:>7}\n",
         "longest write downtime", names[0], names[1], "ratio"
@@ -223,14 +238,9 @@ pub(crate) fn table(ours: &[StepResult], theirs: &[StepResult], names: [&str; 2]
         let Some(other) = theirs.iter().find(|other| other.step == row.step) else {
             continue;
         };
-        let ms = |row: &StepResult| row.write_downtime.as_secs_f64() * 1000.0;
-        text += &format!(
-            "  {:<44} {:>11.0} ms {:>11.0} ms {:>7.2}\n",
-            row.step,
-            ms(row),
-            ms(other),
-            ms(row) / ms(other).max(0.001)
-        );
+        let (step, ours, theirs) = (&row.step, row.downtime_ms(), other.downtime_ms());
+        let ratio = ours / theirs.max(0.001);
+        text += &format!("  {step:<44} {ours:>11.0} ms {theirs:>11.0} ms {ratio:>7.2}\n");
     }
     text
 }
@@ -242,7 +252,6 @@ mod tests {
     fn row(step: &str, ms: u64) -> StepResult {
         StepResult {
             step: step.to_string(),
-            duration: Duration::ZERO,
             write_downtime: Duration::from_millis(ms),
         }
     }

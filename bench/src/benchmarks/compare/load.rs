@@ -5,10 +5,17 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use hdrhistogram::Histogram;
 
-use super::workload::{self, Workload};
-use super::{figures_of, process, raw};
+use super::Figures;
+use super::workload::Workload;
+use crate::benchmarks::threads::in_parallel;
+use crate::flags::positive;
+use crate::http2::{Connection, Pace};
+use crate::stats::Latencies;
+use crate::usage;
+
+/// The time limit for writing every key once.
+const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Options of the `load` subcommand.
 #[derive(Args)]
@@ -20,16 +27,16 @@ pub(crate) struct Options {
     #[arg(long, value_enum)]
     work: Kind,
     /// Number of keys in the store. `fill` writes each key once.
-    #[arg(long, default_value_t = 1_000_000)]
+    #[arg(long, default_value_t = 1_000_000, value_parser = positive::<u64>())]
     keys: u64,
     /// Duration of the load. `fill` ignores this and runs until every key is written.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
     /// Number of requests in flight, across all connections.
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = positive::<u64>())]
     in_flight: u64,
     /// Number of connections.
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 4, value_parser = positive::<u64>())]
     connections: u64,
     /// Process ID of the server, to also report its CPU time and memory.
     #[arg(long)]
@@ -62,89 +69,98 @@ impl Kind {
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let started = Instant::now();
     let work = options.work.work();
-    let until = match work {
-        Workload::Fill => started + Duration::from_secs(3600),
-        _ => started + Duration::from_secs(options.seconds),
-    };
-    let connections = options.connections.min(options.in_flight);
-    let per_connection =
-        usize::try_from(options.in_flight / connections).map_err(|error| error.to_string())?;
-    let cpu = options.process.map_or(0.0, process::cpu_seconds);
-    let histogram = drive(
-        &options.address,
-        work,
-        connections,
-        options.keys,
-        per_connection,
-        until,
-    )?;
-    let cpu = options.process.map_or(0.0, process::cpu_seconds) - cpu;
+    let load = Load::new(work, options.keys, options.connections, options.in_flight);
+    let cpu = options.process.map_or(0.0, usage::cpu_seconds);
+    let latencies = load.run(&options.address, Duration::from_secs(options.seconds))?;
+    let cpu = options.process.map_or(0.0, usage::cpu_seconds) - cpu;
     let duration = match work {
         Workload::Fill => started.elapsed(),
         _ => Duration::from_secs(options.seconds),
     };
-    println!(
-        "{}: {:?}",
-        work.name(),
-        figures_of(&histogram, duration, cpu)
-    );
+    let figures = Figures::new(&latencies, duration, cpu);
+    println!("{}: {figures:?}", work.name());
     for quantile in [0.9, 0.999, 1.0] {
-        let latency = histogram.value_at_quantile(quantile) as f64 / 1000.0;
+        let latency = latencies.quantile_ms(quantile);
         println!("    p{:.1} latency: {latency:.2} ms", quantile * 100.0);
     }
     if let Some(process) = options.process {
-        let (all, anonymous) = process::resident_bytes(process);
         println!(
             "    resident memory: {:.1} MB ({:.1} MB without mapped files)",
-            all as f64 / 1e6,
-            anonymous as f64 / 1e6
+            usage::resident_bytes(process) as f64 / 1e6,
+            usage::anonymous_bytes(process) as f64 / 1e6
         );
     }
     Ok(true)
 }
 
-/// Runs `work` against `address` with `in_flight` requests per connection. Returns the latencies in
-/// microseconds, or an error if any request was rejected.
-pub(super) fn drive(
-    address: &str,
+/// A closed-loop load. Responses are counted but not decoded.
+pub(super) struct Load {
     work: Workload,
-    connections: u64,
     keys: u64,
-    in_flight: usize,
-    until: Instant,
-) -> Result<Histogram<u64>, String> {
-    let results: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..connections)
-            .map(|number| {
-                let mut requests = work.requests(number, connections, keys);
-                let count = match work {
-                    Workload::Fill => workload::fill_request_count(keys, connections, number),
-                    _ => u64::MAX,
-                };
-                scope.spawn(move || {
-                    raw::run(address, work.path(), in_flight, until, count, &mut requests)
-                })
-            })
-            .collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().expect("client threads do not panic"))
-            .collect()
-    });
-    let mut latency =
-        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
-    for stats in results {
-        let stats = stats.map_err(|error| error.to_string())?;
-        if stats.rejected > 0 {
-            return Err(format!(
-                "the server rejected {} of {} requests",
-                stats.rejected,
-                stats.succeeded + stats.rejected
-            ));
+    connections: u64,
+    in_flight_per_connection: usize,
+}
+
+impl Load {
+    /// Spreads `in_flight` requests over at most `connections` connections.
+    pub(super) fn new(work: Workload, keys: u64, connections: u64, in_flight: u64) -> Self {
+        let connections = connections.min(in_flight);
+        Self {
+            work,
+            keys,
+            connections,
+            in_flight_per_connection: (in_flight / connections) as usize,
         }
-        latency
-            .add(stats.latency)
-            .expect("the histograms have equal bounds");
     }
-    Ok(latency)
+
+    /// Writes every key once, with 64 requests in flight per connection.
+    pub(super) fn fill(address: &str, keys: u64, connections: u64) -> Result<(), String> {
+        let load = Self::new(Workload::Fill, keys, connections, 64 * connections);
+        load.run(address, FILL_TIMEOUT).map(drop)
+    }
+
+    /// Runs the load for `duration`, or until every key is written for [`Workload::Fill`]. Fails if
+    /// any request is rejected.
+    pub(super) fn run(&self, address: &str, duration: Duration) -> Result<Latencies, String> {
+        let is_fill = self.work == Workload::Fill;
+        let until = Instant::now() + if is_fill { FILL_TIMEOUT } else { duration };
+        let run = |number| self.run_connection(address, number, until);
+        let (latencies, rejected): (Vec<_>, Vec<_>) =
+            in_parallel(0..self.connections, run)?.into_iter().unzip();
+        let latencies: Latencies = latencies.into_iter().sum();
+        let rejected: u64 = rejected.into_iter().sum();
+        if rejected > 0 {
+            let all = latencies.count() + rejected;
+            return Err(format!("the server rejected {rejected} of {all} requests"));
+        }
+        Ok(latencies)
+    }
+
+    /// Runs connection `number`. Returns its latencies and the number of rejected requests.
+    pub(super) fn run_connection(
+        &self,
+        address: &str,
+        number: u64,
+        until: Instant,
+    ) -> Result<(Latencies, u64), String> {
+        let mut connection = Connection::open(address, false)?;
+        let method = connection.method(self.work.method(), &[]);
+        let mut next_request = self.work.requests(number, self.connections, self.keys);
+        let count = match self.work {
+            Workload::Fill => self.keys.saturating_sub(number).div_ceil(self.connections),
+            _ => u64::MAX,
+        };
+        let (mut latencies, mut rejected) = (Latencies::new(), 0);
+        connection.drive(
+            Pace::InFlight(self.in_flight_per_connection),
+            |connection, sent, now| {
+                (sent < count && now < until).then(|| next_request().send(connection, &method))
+            },
+            |call| match call.response {
+                Some(_) => latencies.record(call.latency()),
+                None => rejected += 1,
+            },
+        )?;
+        Ok((latencies, rejected))
+    }
 }

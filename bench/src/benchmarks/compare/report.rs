@@ -1,23 +1,26 @@
 //! Writes benchmark results as a Markdown table, JSON and an SVG chart.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::path::Path;
 
 use plotters::prelude::*;
+
+use crate::benchmarks::output::{self, ChartResult};
+use crate::stats::median;
 
 /// One measurement of both servers.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     #[serde(serialize_with = "crate::benchmarks::row_keys::compare")]
-    pub(super) what: String,
-    pub(super) unit: &'static str,
-    pub(super) ours: f64,
-    pub(super) etcd: f64,
+    what: String,
+    unit: &'static str,
+    ours: f64,
+    etcd: f64,
     /// The minimum and maximum Quorate-to-etcd ratio over pairs of consecutive rounds. `None` for a
     /// single round.
     spread: Option<(f64, f64)>,
     /// Whether higher values are better, as for throughput.
-    pub(super) more_is_better: bool,
+    more_is_better: bool,
 }
 
 impl Row {
@@ -40,6 +43,11 @@ impl Row {
         }
     }
 
+    /// Builds a row from one measurement of a cost, for which lower values are better.
+    pub(super) fn cost(label: &str, unit: &'static str, values: [f64; 2]) -> Self {
+        Self::from_rounds(label.into(), unit, values.map(|value| vec![value]), false)
+    }
+
     /// Returns the factor by which Quorate is better than etcd. A value below 1 means that it is
     /// worse.
     fn advantage(&self) -> f64 {
@@ -54,54 +62,24 @@ impl Row {
 /// Formats the row as a line of a Markdown table.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            what: label, unit, ..
-        } = self;
-        let (ours, etcd, ratio) = (
-            format_number(self.ours),
-            format_number(self.etcd),
-            self.ours / self.etcd,
-        );
-        let spread = self
-            .spread
-            .map(|(min, max)| format!("{min:.2} to {max:.2}"));
-        let spread = spread.unwrap_or_default();
-        write!(
-            f,
-            "| {label} | {unit} | {ours} | {etcd} | {ratio:.2} | {spread} |"
-        )
+        let [ours, etcd] = [self.ours, self.etcd].map(format_number);
+        let (label, unit, ratio) = (&self.what, self.unit, self.ours / self.etcd);
+        write!(f, "| {label} | {unit} | {ours} | {etcd} | {ratio:.2} | ")?;
+        if let Some((min, max)) = self.spread {
+            write!(f, "{min:.2} to {max:.2}")?;
+        }
+        write!(f, " |")
     }
-}
-
-pub(super) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
 /// Prints the table, and writes `<name>.md`, `<name>.json` and `<name>.svg` to the `output`
 /// directory.
 pub(super) fn write_report(output: &Path, name: &str, rows: &[Row]) -> Result<(), String> {
-    let text = table(rows);
-    println!("\n{text}");
-    let fail = |error: std::io::Error| format!("{}: {error}", output.display());
-    std::fs::create_dir_all(output).map_err(fail)?;
-    std::fs::write(output.join(format!("{name}.md")), text).map_err(fail)?;
-    let json = serde_json::to_string_pretty(rows).map_err(|error| error.to_string())?;
-    std::fs::write(output.join(format!("{name}.json")), json).map_err(fail)?;
-    chart(rows, &output.join(format!("{name}.svg")))?;
-    println!("Wrote the table, JSON and chart to {}", output.display());
-    Ok(())
-}
-
-/// Formats the rows as a Markdown table.
-fn table(rows: &[Row]) -> String {
-    let mut text = String::from(
+    let mut table = String::from(
         "| measurement | unit | quorate | etcd | quorate / etcd | ratio range |\n|---|---|--:|--:|--:|--:|\n",
     );
-    for row in rows {
-        let _ = writeln!(text, "{row}");
-    }
-    text
+    table.extend(rows.iter().map(|row| format!("{row}\n")));
+    output::write_report(output, name, &table, rows, Some(chart))
 }
 
 fn format_number(value: f64) -> String {
@@ -114,14 +92,12 @@ fn format_number(value: f64) -> String {
 
 /// Draws a bar chart of Quorate's improvement over etcd, on a log scale. A bar to the left of 1x
 /// means that Quorate is worse.
-fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
-    let height = 60 + 26 * u32::try_from(rows.len()).expect("the row count fits in a u32");
+fn chart(rows: &[Row], file: &Path) -> ChartResult {
+    let height = 60 + 26 * rows.len() as u32;
     let area = SVGBackend::new(file, (900, height)).into_drawing_area();
-    let fail = |error: &dyn fmt::Display| format!("{}: {error}", file.display());
-    area.fill(&WHITE).map_err(|error| fail(&error))?;
+    area.fill(&WHITE)?;
     let title = "Improvement over etcd (log scale; right of the line is better)";
-    area.draw(&Text::new(title, (20, 16), ("sans-serif", 17)))
-        .map_err(|error| fail(&error))?;
+    area.draw(&Text::new(title, (20, 16), ("sans-serif", 17)))?;
     // The 1x line is at x = 480, and each doubling adds 70 pixels.
     let position = |times: f64| 480 + (times.clamp(0.05, 40.0).log2() * 70.0) as i32;
     for (row, top) in rows.iter().zip((48..).step_by(26)) {
@@ -131,25 +107,17 @@ fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
         } else {
             RGBColor(198, 40, 40)
         };
-        let (from, to) = (
-            position(1.0).min(position(times)),
-            position(1.0).max(position(times)),
-        );
+        let (from, to) = (position(times.min(1.0)), position(times.max(1.0)));
         let bar = Rectangle::new([(from, top), (to.max(from + 1), top + 18)], color.filled());
-        area.draw(&bar).map_err(|error| fail(&error))?;
-        let label = Text::new(row.what.clone(), (20, top + 3), ("sans-serif", 14));
-        area.draw(&label).map_err(|error| fail(&error))?;
-        let value = Text::new(
-            format!("{times:.1}x"),
-            (to + 6, top + 3),
-            ("sans-serif", 14),
-        );
-        area.draw(&value).map_err(|error| fail(&error))?;
+        area.draw(&bar)?;
+        for (text, left) in [(row.what.clone(), 20), (format!("{times:.1}x"), to + 6)] {
+            area.draw(&Text::new(text, (left, top + 3), ("sans-serif", 14)))?;
+        }
     }
-    let bottom = i32::try_from(height).expect("the chart height fits in an i32") - 8;
+    let bottom = height as i32 - 8;
     let line = PathElement::new(vec![(480, 40), (480, bottom)], BLACK.stroke_width(1));
-    area.draw(&line).map_err(|error| fail(&error))?;
-    area.present().map_err(|error| fail(&error))
+    area.draw(&line)?;
+    Ok(area.present()?)
 }
 
 #[cfg(test)]

@@ -4,52 +4,39 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use hyper_util::rt::TokioIo;
-use prost::Message as _;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb as pb;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Error};
 
-use super::workload::Workload;
+use super::workload::{Request, Workload};
+use crate::error::Context as _;
+use crate::stats::Latencies;
 use crate::tls::handshake;
 
-/// Keeps `in_flight` requests outstanding for `duration`. Returns their latencies in microseconds.
+/// Keeps `in_flight` requests outstanding for `duration`. Returns their latencies.
 pub(super) async fn run(
     url: &str,
     work: Workload,
     keys: u64,
     in_flight: u64,
     duration: Duration,
-) -> Result<Histogram<u64>, String> {
-    let fail = |error: &dyn std::fmt::Display| format!("{url}: {error}");
+) -> Result<Latencies, String> {
     let mut clients = Vec::new();
     for _ in 0..4 {
-        let channel = connect(url).await.map_err(|error| fail(&error))?;
-        clients.push(KvClient::new(channel));
+        clients.push(KvClient::new(connect(url).await.context(url)?));
     }
     let until = Instant::now() + duration;
-    let tasks: Vec<_> = (0..in_flight)
-        .map(|number| {
-            let client = clients
-                [usize::try_from(number).expect("the task number fits in a usize") % clients.len()]
-            .clone();
-            tokio::spawn(run_task(client, work, number, in_flight, keys, until))
-        })
-        .collect();
-    let mut latency =
-        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
-    for task in tasks {
-        let histogram = task
-            .await
-            .map_err(|error| fail(&error))?
-            .map_err(|status| fail(&status))?;
-        latency
-            .add(histogram)
-            .expect("the histograms have equal bounds");
+    let mut tasks = Vec::new();
+    for (number, client) in (0..in_flight).zip(clients.iter().cycle()) {
+        let requests = work.requests(number, in_flight, keys);
+        tasks.push(tokio::spawn(run_task(client.clone(), requests, until)));
     }
-    Ok(latency)
+    let mut latencies = Vec::new();
+    for task in tasks {
+        latencies.push(task.await.context(url)?.context(url)?);
+    }
+    Ok(latencies.into_iter().sum())
 }
 
 /// Connects to `url`, with TLS if the scheme is `https`.
@@ -74,39 +61,18 @@ async fn connect(url: &str) -> Result<Channel, Error> {
 
 async fn run_task(
     mut client: KvClient<Channel>,
-    work: Workload,
-    number: u64,
-    clients: u64,
-    keys: u64,
+    mut next_request: impl FnMut() -> Request,
     until: Instant,
-) -> Result<Histogram<u64>, tonic::Status> {
-    let mut requests = work.requests(number, clients, keys);
-    let mut latency =
-        Histogram::new_with_bounds(1, 60_000_000, 3).expect("the histogram bounds are valid");
-    let mut encoded = Vec::new();
-    loop {
-        let started = Instant::now();
-        if started >= until {
-            return Ok(latency);
+) -> Result<Latencies, tonic::Status> {
+    let mut latencies = Latencies::new();
+    while let started = Instant::now()
+        && started < until
+    {
+        match next_request() {
+            Request::Put(put) => drop(client.put(put).await?),
+            Request::Range(range) => drop(client.range(range).await?),
         }
-        encoded.clear();
-        requests(&mut encoded);
-        match work {
-            Workload::Put | Workload::Fill => {
-                let put = pb::PutRequest::decode(encoded.as_slice())
-                    .expect("the workload encodes valid requests");
-                client.put(put).await?;
-            }
-            _ => {
-                let range = pb::RangeRequest::decode(encoded.as_slice())
-                    .expect("the workload encodes valid requests");
-                client.range(range).await?;
-            }
-        }
-        latency.saturating_record(
-            u64::try_from(started.elapsed().as_micros())
-                .expect("the latency fits in a u64")
-                .max(1),
-        );
+        latencies.record(started.elapsed());
     }
+    Ok(latencies)
 }

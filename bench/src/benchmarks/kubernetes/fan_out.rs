@@ -3,15 +3,16 @@
 use std::time::{Duration, Instant};
 
 use super::report::{Metric, Target};
-use super::server::Server;
 use super::watch_latency::from_commit_to_last;
-use super::watcher::{FinalRevision, Watcher};
-use super::writer::{Pace, Writer};
+use super::watcher::{Watcher, watch_writes};
+use super::writer::Writer;
 use super::{Benchmark, OBJECTS, PODS, Scale};
-use crate::quantile::quantile_ms;
+use crate::http2::Pace;
+use crate::server::Server;
+use crate::stats::quantile_ms;
 
 /// The number of 15 KB pods, which are updated round-robin.
-const POD_COUNT: u64 = 2_000;
+const POD_COUNT: usize = 2_000;
 const UPDATES_PER_SECOND: u32 = 200;
 const API_SERVERS: usize = 3;
 /// The number of watched resource types, including pods.
@@ -24,17 +25,15 @@ pub(super) struct FanOut {
 
 impl Benchmark for FanOut {
     const NAME: &'static str = "fan-out";
-    const METRICS: &'static [Metric] = &[Metric {
-        label: "p99 latency from commit to the last watcher",
-        unit: "ms",
-        target: Target::AtMost(5.0),
-    }];
+    const METRICS: &'static [Metric] = &[Metric::new(
+        "p99 latency from commit to the last watcher",
+        "ms",
+        Target::AtMost(5.0),
+    )];
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
-        let mut pods = Writer::new(server, (0..POD_COUNT).map(|pod| OBJECTS.pod(pod, 0).0))?;
-        pods.create(&mut pod)?;
         Ok(Self {
-            pods,
+            pods: Writer::pods(server, POD_COUNT, pod)?,
             time: scale.round_duration,
         })
     }
@@ -44,29 +43,13 @@ impl Benchmark for FanOut {
         let others = (1..RESOURCE_TYPES).map(|number| format!("/registry/type-{number}/"));
         let prefixes: Vec<_> = std::iter::once(PODS.to_owned()).chain(others).collect();
         let watchers = (0..API_SERVERS).map(|_| Watcher::new(server, &prefixes, revision));
-        let watchers: Vec<_> = watchers.collect::<Result<_, _>>()?;
-        let last = FinalRevision::default();
-        let (writes, arrivals) = std::thread::scope(|scope| {
-            let threads = watchers.into_iter().map(|watcher| {
-                let last = &last;
-                scope.spawn(move || watcher.collect_arrivals(last))
-            });
-            let threads: Vec<_> = threads.collect();
-            let started = Instant::now();
-            let pace = Pace::PerSecond(UPDATES_PER_SECOND);
-            let keep_going = &mut |_| started.elapsed() < self.time;
-            let writes = self
-                .pods
-                .write(0..POD_COUNT as usize, pace, &mut pod, keep_going);
-            last.set_from(&writes);
-            let arrivals = threads
-                .into_iter()
-                .map(|thread| thread.join().expect("watcher threads do not panic"));
-            let arrivals = arrivals.collect::<Result<Vec<_>, _>>()?;
-            Ok::<_, String>((writes?, arrivals))
+        let (writes, arrivals) = watch_writes(watchers.collect::<Result<_, _>>()?, || {
+            let (started, pace) = (Instant::now(), Pace::PerSecond(UPDATES_PER_SECOND));
+            self.pods
+                .write(POD_COUNT, pace, |_| started.elapsed() < self.time)
         })?;
         let latencies = from_commit_to_last(&writes, &arrivals)?;
-        Ok(vec![quantile_ms(latencies.into_iter(), 0.99)])
+        Ok(vec![quantile_ms(latencies, 0.99)])
     }
 }
 

@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use super::report::{Metric, Target};
-use super::server::Server;
-use super::watcher::{FinalRevision, Watcher};
-use super::writer::{Pace, Writer};
-use super::{Benchmark, NODE_LEASES, OBJECTS, Scale};
-use crate::quantile::quantile_ms;
+use super::watcher::{Watcher, watch_writes};
+use super::writer::{Write, Writer};
+use super::{Benchmark, NODE_LEASES, Scale};
+use crate::http2::Pace;
+use crate::server::Server;
+use crate::stats::quantile_ms;
 
 /// The cluster sizes to measure, as (nodes, writes per second).
 const NODES: [(usize, u32); 2] = [(5_000, 500), (15_000, 1_500)];
@@ -26,30 +27,22 @@ pub(super) struct Heartbeats {
 impl Benchmark for Heartbeats {
     const NAME: &'static str = "heartbeats";
     const METRICS: &'static [Metric] = &[
-        Metric {
-            label: "p99 latency at 500 writes/s",
-            unit: "ms",
-            target: Target::AtMostOfEtcd(0.2),
-        },
-        Metric {
-            label: "p99 latency at 1,500 writes/s",
-            unit: "ms",
-            target: Target::AtMostOfEtcd(0.2),
-        },
-        Metric {
-            label: "server CPU at 1,500 writes/s",
-            unit: "cores",
-            target: Target::AtMost(0.3),
-        },
+        Metric::new(
+            "p99 latency at 500 writes/s",
+            "ms",
+            Target::AtMostOfEtcd(0.2),
+        ),
+        Metric::new(
+            "p99 latency at 1,500 writes/s",
+            "ms",
+            Target::AtMostOfEtcd(0.2),
+        ),
+        Metric::new("server CPU at 1,500 writes/s", "cores", Target::AtMost(0.3)),
     ];
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
-        let (count, _) = NODES[1];
-        let keys = (0..count as u64).map(|node| OBJECTS.heartbeat(node, 0).0);
-        let mut nodes = Writer::new(server, keys)?;
-        nodes.create(&mut heartbeat)?;
         Ok(Self {
-            nodes,
+            nodes: Writer::nodes(server, NODES[1].0 as u64)?,
             time: scale.round_duration,
         })
     }
@@ -59,7 +52,6 @@ impl Benchmark for Heartbeats {
         let mut cores = 0.0;
         for (nodes, rate) in NODES {
             let revision = server.revision()?;
-            let last = FinalRevision::default();
             let watchers = (0..API_SERVERS).map(|number| {
                 let others = OTHER_PREFIXES.into_iter().cycle().skip(number);
                 let count = WATCHES / API_SERVERS + usize::from(number < WATCHES % API_SERVERS);
@@ -67,37 +59,16 @@ impl Benchmark for Heartbeats {
                 let prefixes: Vec<_> = prefixes.map(String::from).collect();
                 Watcher::new(server, &prefixes, revision)
             });
-            let watchers: Vec<_> = watchers.collect::<Result<_, _>>()?;
-            let writes = std::thread::scope(|scope| {
-                let threads = watchers.into_iter().map(|watcher| {
-                    let last = &last;
-                    scope.spawn(move || watcher.collect_arrivals(last))
-                });
-                let threads: Vec<_> = threads.collect();
+            let (writes, _) = watch_writes(watchers.collect::<Result<_, _>>()?, || {
                 let (started, cpu) = (Instant::now(), server.cpu_seconds());
-                let writes =
-                    self.nodes
-                        .write(0..nodes, Pace::PerSecond(rate), &mut heartbeat, &mut |_| {
-                            started.elapsed() < self.time
-                        });
+                let keep_going = |_| started.elapsed() < self.time;
+                let writes = self.nodes.write(nodes, Pace::PerSecond(rate), keep_going);
                 cores = (server.cpu_seconds() - cpu) / started.elapsed().as_secs_f64();
-                last.set_from(&writes);
-                for thread in threads {
-                    thread.join().expect("watcher threads do not panic")?;
-                }
                 writes
             })?;
-            figures.push(quantile_ms(
-                writes.iter().map(|write| write.latency()),
-                0.99,
-            ));
+            figures.push(quantile_ms(writes.iter().map(Write::latency), 0.99));
         }
         figures.push(cores);
         Ok(figures)
     }
-}
-
-/// Returns a node's Lease object after `version` updates.
-pub(super) fn heartbeat(node: usize, version: u64) -> Vec<u8> {
-    OBJECTS.heartbeat(node as u64, version).1
 }

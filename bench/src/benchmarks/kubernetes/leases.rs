@@ -1,22 +1,20 @@
 //! Mass lease expiry workload: many Kubernetes Event objects expire together while nodes send
 //! heartbeats.
 
-use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 
-use super::heartbeats::heartbeat;
 use super::report::{Metric, Target};
 use super::requests;
-use super::server::{Server, decode, encode};
 use super::watcher::Watcher;
-use super::writer::{Pace, Write, Writer};
+use super::writer::{Writer, max_latency_ms};
 use super::{Benchmark, EVENTS, OBJECTS, Scale};
-use crate::http2::{Connection, EventKind};
+use crate::benchmarks::threads::under_load;
+use crate::http2::{Pace, decode};
+use crate::server::Server;
 
 const NODES: u64 = 5_000;
 const HEARTBEATS_PER_SECOND: u32 = 500;
@@ -38,24 +36,17 @@ pub(super) struct Leases {
 impl Benchmark for Leases {
     const NAME: &'static str = "leases";
     const METRICS: &'static [Metric] = &[
-        Metric {
-            label: "max write latency while 10,000 leases expire",
-            unit: "ms",
-            target: Target::AtMost(20.0),
-        },
-        Metric {
-            label: "time from the first expiry to the last",
-            unit: "s",
-            target: Target::None,
-        },
+        Metric::new(
+            "max write latency while 10,000 leases expire",
+            "ms",
+            Target::AtMost(20.0),
+        ),
+        Metric::new("time from the first expiry to the last", "s", Target::None),
     ];
 
     fn prepare(server: &Server, _: Scale) -> Result<Self, String> {
-        let keys = (0..NODES).map(|node| OBJECTS.heartbeat(node, 0).0);
-        let mut nodes = Writer::new(server, keys)?;
-        nodes.create(&mut heartbeat)?;
         Ok(Self {
-            nodes,
+            nodes: Writer::nodes(server, NODES)?,
             events_created: 0,
         })
     }
@@ -65,31 +56,13 @@ impl Benchmark for Leases {
         self.events_created += EVENT_COUNT as u64;
         let revision = server.revision()?;
         create_events(server, first)?;
-        let is_done = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let watching = scope.spawn(|| {
-                let expiry = wait_for_expiry(server, revision);
-                is_done.store(true, Ordering::Relaxed);
-                expiry
-            });
-            let writes = self.nodes.write(
-                0..NODES as usize,
-                Pace::PerSecond(HEARTBEATS_PER_SECOND),
-                &mut heartbeat,
-                &mut |_| !is_done.load(Ordering::Relaxed),
-            )?;
-            let [started, ended] = watching
-                .join()
-                .expect("the watcher thread does not panic")?;
-            let during = writes
-                .iter()
-                .filter(|write| write.acked >= started && write.due <= ended);
-            let longest = during.map(Write::latency).max().unwrap_or_default();
-            Ok(vec![
-                longest.as_secs_f64() * 1000.0,
-                (ended - started).as_secs_f64(),
-            ])
-        })
+        let expire = || wait_for_expiry(server, revision);
+        let (expiry, writes) = under_load(expire, |is_running| {
+            let pace = Pace::PerSecond(HEARTBEATS_PER_SECOND);
+            self.nodes.write(NODES as usize, pace, |_| is_running())
+        })?;
+        let seconds = (expiry.end - expiry.start).as_secs_f64();
+        Ok(vec![max_latency_ms(&writes, &expiry), seconds])
     }
 }
 
@@ -100,54 +73,24 @@ fn create_events(server: &Server, first: u64) -> Result<(), String> {
         ttl: TTL_SECONDS,
         ..Default::default()
     };
-    let granted: Vec<pb::LeaseGrantResponse> =
-        call_each(&mut connection, requests::LEASE_GRANT, |_| grant)?;
-    let created: Vec<pb::TxnResponse> = call_each(&mut connection, requests::TXN, |number| {
+    let granted = connection.call_each(requests::LEASE_GRANT, EVENT_COUNT, IN_FLIGHT, |_| grant)?;
+    let granted = granted.into_iter().map(decode::<pb::LeaseGrantResponse>);
+    let granted = granted.collect::<Result<Vec<_>, _>>()?;
+    let create = |number: usize| {
         let (key, value) = OBJECTS.event(first + number as u64);
         requests::create(&key.into(), value, granted[number].id)
-    })?;
-    match created.iter().all(|response| response.succeeded) {
-        true => Ok(()),
-        false => Err(server.fail(&"a Kubernetes Event object already exists")),
-    }
-}
-
-/// Sends one request per Event object, with at most [`IN_FLIGHT`] outstanding. Returns the
-/// responses in arrival order.
-fn call_each<Request: Message, Response: Message + Default>(
-    connection: &mut Connection,
-    path: &str,
-    request: impl Fn(usize) -> Request,
-) -> Result<Vec<Response>, String> {
-    let method = connection.method(path, &[]);
-    let mut open = HashSet::new();
-    let (mut sent, mut responses, mut events) = (0, Vec::new(), Vec::new());
-    while responses.len() < EVENT_COUNT {
-        while sent < EVENT_COUNT && open.len() < IN_FLIGHT {
-            open.insert(connection.call(&method, |out| encode(&request(sent), out)));
-            sent += 1;
-        }
-        let polled = connection.exchange(None, &mut events);
-        polled.map_err(|error| format!("{path}: {error}"))?;
-        for event in events.drain(..) {
-            match event.kind {
-                EventKind::Message(message) => {
-                    open.remove(&event.stream);
-                    responses.push(decode(message)?);
-                }
-                EventKind::End if open.contains(&event.stream) => {
-                    return Err(format!("{path}: the request was rejected"));
-                }
-                EventKind::End => {}
-            }
+    };
+    for response in connection.call_each(requests::TXN, EVENT_COUNT, IN_FLIGHT, create)? {
+        if !decode::<pb::TxnResponse>(response)?.succeeded {
+            return Err("a Kubernetes Event object already exists".into());
         }
     }
-    Ok(responses)
+    Ok(())
 }
 
 /// Waits until all Event objects created after `revision` are deleted. Returns the times of the
 /// first and last deletion.
-fn wait_for_expiry(server: &Server, revision: i64) -> Result<[Instant; 2], String> {
+fn wait_for_expiry(server: &Server, revision: i64) -> Result<Range<Instant>, String> {
     let mut watcher = Watcher::new(server, &[EVENTS.to_owned()], revision)?;
     let started = Instant::now();
     let (mut first, mut deleted) = (None, 0);
@@ -159,13 +102,13 @@ fn wait_for_expiry(server: &Server, revision: i64) -> Result<[Instant; 2], Strin
             if deleted > 0 {
                 let first = *first.get_or_insert(at);
                 if deleted >= EVENT_COUNT {
-                    return Ok([first, at]);
+                    return Ok(first..at);
                 }
             }
         }
         if started.elapsed() > EXPIRY_TIMEOUT {
             let left = EVENT_COUNT - deleted;
-            return Err(server.fail(&format!("{left} leases have not expired after a minute")));
+            return Err(format!("{left} leases have not expired after a minute"));
         }
     }
 }

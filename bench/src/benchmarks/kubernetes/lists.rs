@@ -8,10 +8,12 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::report::{Metric, Target};
 use super::requests;
-use super::server::{Server, decode, encode, unary};
 use super::writer::Writer;
-use super::{Benchmark, OBJECTS, PODS, Scale, pod_10kb};
-use crate::http2::EventKind;
+use super::{Benchmark, PODS, Scale, pod_10kb};
+use crate::benchmarks::threads::in_parallel;
+use crate::http2::{EventKind, decode};
+use crate::server::Server;
+use crate::usage;
 
 const POD_COUNT: usize = 30_000;
 /// The number of API servers that list concurrently.
@@ -44,28 +46,18 @@ impl Benchmark for Lists {
     ];
 
     fn prepare(server: &Server, _: Scale) -> Result<Self, String> {
-        let keys = (0..POD_COUNT as u64).map(|pod| OBJECTS.pod(pod, 0).0);
-        let mut pods = Writer::new(server, keys)?;
-        pods.create(&mut pod_10kb)?;
-        Ok(Self)
+        Writer::pods(server, POD_COUNT, pod_10kb).map(|_| Self)
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         let mut figures = Vec::new();
         for mode in LIST_MODES {
-            let idle_bytes = server.resident_bytes();
-            server.reset_peak();
-            let took = std::thread::scope(|scope| {
-                let threads = (0..API_SERVERS).map(|_| scope.spawn(|| fill_cache(server, mode)));
-                let threads: Vec<_> = threads.collect();
-                let times = threads
-                    .into_iter()
-                    .map(|thread| thread.join().expect("client threads do not panic"));
-                let times = times.collect::<Result<Vec<_>, _>>()?;
-                Ok::<_, String>(times.into_iter().max().unwrap_or_default())
-            })?;
+            let idle_bytes = usage::resident_bytes(server.process());
+            usage::reset_peak(server.process());
+            let times = in_parallel(0..API_SERVERS, |_| fill_cache(server, mode))?;
+            let took = times.into_iter().max().unwrap_or_default();
             figures.push(took.as_secs_f64());
-            let extra_bytes = server.peak_bytes().saturating_sub(idle_bytes);
+            let extra_bytes = usage::peak_bytes(server.process()).saturating_sub(idle_bytes);
             figures.push(extra_bytes as f64 / 1e6);
         }
         Ok(figures)
@@ -73,19 +65,11 @@ impl Benchmark for Lists {
 }
 
 const fn time(label: &'static str) -> Metric {
-    Metric {
-        label,
-        unit: "s",
-        target: Target::AtMostOfEtcd(0.5),
-    }
+    Metric::new(label, "s", Target::AtMostOfEtcd(0.5))
 }
 
 const fn memory(label: &'static str) -> Metric {
-    Metric {
-        label,
-        unit: "MB",
-        target: Target::AtMost(50.0),
-    }
+    Metric::new(label, "MB", Target::AtMost(50.0))
 }
 
 /// Lists all objects and returns the elapsed time.
@@ -97,7 +81,7 @@ fn fill_cache(server: &Server, mode: ListMode) -> Result<Duration, String> {
     };
     match count {
         POD_COUNT => Ok(started.elapsed()),
-        _ => Err(server.fail(&format!("a list returned {count} of {POD_COUNT} objects"))),
+        _ => Err(format!("a list returned {count} of {POD_COUNT} objects")),
     }
 }
 
@@ -105,12 +89,11 @@ fn stream(server: &Server) -> Result<usize, String> {
     let mut connection = server.connect()?;
     let method = connection.method(requests::RANGE_STREAM, &[]);
     let list = requests::list(PODS, Bytes::from_static(PODS.as_bytes()), 0, 0);
-    connection.call(&method, |out| encode(&list, out));
+    connection.call(&method, &list);
     let (mut count, mut revision) = (0, 0);
     let mut events = Vec::new();
     loop {
-        let polled = connection.exchange(None, &mut events);
-        polled.map_err(|error| server.fail(&format!("RangeStream: {error}")))?;
+        connection.exchange(None, &mut events)?;
         for event in events.drain(..) {
             match event.kind {
                 EventKind::Message(message) => {
@@ -122,7 +105,7 @@ fn stream(server: &Server) -> Result<usize, String> {
                 // Only the last chunk carries the revision, so a stream that ends without a
                 // revision has failed.
                 EventKind::End if revision == 0 => {
-                    return Err(server.fail(&"RangeStream: the request was rejected"));
+                    return Err("RangeStream: the request was rejected".into());
                 }
                 EventKind::End => return Ok(count),
             }
@@ -136,7 +119,7 @@ fn pages(server: &Server, limit: i64) -> Result<usize, String> {
     let mut from = Bytes::from_static(PODS.as_bytes());
     loop {
         let list = requests::list(PODS, from, limit, revision);
-        let page: pb::RangeResponse = unary(&mut connection, requests::RANGE, &list)?;
+        let page: pb::RangeResponse = connection.unary(requests::RANGE, &list)?;
         count += page.kvs.len();
         let last = page.kvs.last().filter(|_| page.more);
         let Some(last) = last else {

@@ -10,10 +10,11 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::report::{Metric, Target};
-use super::server::{Server, decode, encode};
 use super::{Benchmark, OBJECTS, Scale, requests};
-use crate::http2::{Connection, EventKind, Method};
-use crate::quantile::quantile_ms;
+use crate::http2::{Connection, EventKind, Method, decode};
+use crate::server::Server;
+use crate::stats::quantile_ms;
+use RequestKind::{Create, Delete, Get, GetRevision, List, StaleGet, StaleList, Update, Watch};
 
 const CLIENTS: usize = 20;
 /// The average number of objects per client, and the limit of a list request.
@@ -35,17 +36,13 @@ enum RequestKind {
 }
 
 const READS: [(RequestKind, u32); 5] = [
-    (RequestKind::Get, 5),
-    (RequestKind::StaleGet, 2),
-    (RequestKind::GetRevision, 8),
-    (RequestKind::StaleList, 5),
-    (RequestKind::List, 80),
+    (Get, 5),
+    (StaleGet, 2),
+    (GetRevision, 8),
+    (StaleList, 5),
+    (List, 80),
 ];
-const WRITES: [(RequestKind, u32); 3] = [
-    (RequestKind::Update, 90),
-    (RequestKind::Create, 5),
-    (RequestKind::Delete, 5),
-];
+const WRITES: [(RequestKind, u32); 3] = [(Update, 90), (Create, 5), (Delete, 5)];
 
 pub(super) struct Mixture {
     time: Duration,
@@ -56,11 +53,11 @@ pub(super) struct Mixture {
 impl Benchmark for Mixture {
     const NAME: &'static str = "mixture";
     const METRICS: &'static [Metric] = &[
-        Metric {
-            label: "throughput with 20 clients",
-            unit: "1/s",
-            target: Target::AtLeastOfEtcd(2.0),
-        },
+        Metric::new(
+            "throughput with 20 clients",
+            "1/s",
+            Target::AtLeastOfEtcd(2.0),
+        ),
         p99("p99 get latency"),
         p99("p99 list latency"),
         p99("p99 watch creation latency"),
@@ -77,7 +74,7 @@ impl Benchmark for Mixture {
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         self.rounds += 1;
         let mut load = LoadGenerator::new(server, self.rounds)?;
-        load.run(self.time).map_err(|error| server.fail(&error))?;
+        load.run(self.time)?;
         let p99_of = |kinds: &[RequestKind]| {
             let times = load
                 .latencies
@@ -87,28 +84,16 @@ impl Benchmark for Mixture {
         };
         Ok(vec![
             load.latencies.len() as f64 / self.time.as_secs_f64(),
-            p99_of(&[
-                RequestKind::Get,
-                RequestKind::StaleGet,
-                RequestKind::GetRevision,
-            ]),
-            p99_of(&[RequestKind::List, RequestKind::StaleList]),
-            p99_of(&[RequestKind::Watch]),
-            p99_of(&[
-                RequestKind::Update,
-                RequestKind::Create,
-                RequestKind::Delete,
-            ]),
+            p99_of(&[Get, StaleGet, GetRevision]),
+            p99_of(&[List, StaleList]),
+            p99_of(&[Watch]),
+            p99_of(&[Update, Create, Delete]),
         ])
     }
 }
 
 const fn p99(label: &'static str) -> Metric {
-    Metric {
-        label,
-        unit: "ms",
-        target: Target::None,
-    }
+    Metric::new(label, "ms", Target::None)
 }
 
 /// Runs all clients on one connection. Each client keeps one read and one write in flight.
@@ -169,8 +154,7 @@ impl LoadGenerator {
         let until = Instant::now() + time;
         let mut events = Vec::new();
         while !self.in_flight.is_empty() {
-            let polled = self.connection.exchange(None, &mut events);
-            polled.map_err(|error| error.to_string())?;
+            self.connection.exchange(None, &mut events)?;
             let now = Instant::now();
             for event in events.drain(..) {
                 // Ignore events of finished calls: the end of a stream follows its response, and
@@ -183,17 +167,15 @@ impl LoadGenerator {
                 };
                 self.latencies.push((call.kind, now - call.started));
                 self.on_response(&call, message)?;
-                if call.kind == RequestKind::Watch {
+                if call.kind == Watch {
                     self.connection.cancel(event.stream);
                 }
                 if now >= until {
                     continue;
                 }
                 match call.kind {
-                    RequestKind::Update | RequestKind::Create | RequestKind::Delete => {
-                        self.write(call.client)
-                    }
-                    RequestKind::List => self.send(call.client, RequestKind::Watch),
+                    Update | Create | Delete => self.write(call.client),
+                    List => self.send(call.client, Watch),
                     _ => self.read(call.client),
                 }
             }
@@ -203,7 +185,7 @@ impl LoadGenerator {
 
     fn read(&mut self, client: usize) {
         let kind = match self.clients[client].objects.is_empty() {
-            true => RequestKind::List,
+            true => List,
             false => pick(&mut self.random, &READS),
         };
         self.send(client, kind);
@@ -211,8 +193,8 @@ impl LoadGenerator {
 
     fn write(&mut self, client: usize) {
         let kind = match self.clients[client].objects.len() {
-            count if count < OBJECTS_PER_CLIENT / 2 => RequestKind::Create,
-            count if count > OBJECTS_PER_CLIENT * 3 / 2 => RequestKind::Delete,
+            count if count < OBJECTS_PER_CLIENT / 2 => Create,
+            count if count > OBJECTS_PER_CLIENT * 3 / 2 => Delete,
             _ => pick(&mut self.random, &WRITES),
         };
         self.send(client, kind);
@@ -223,7 +205,7 @@ impl LoadGenerator {
         let index = self.random.random_range(0..client.objects.len().max(1));
         let known = client.objects.get(index).cloned();
         let (mut key, revision) = known.unwrap_or((Bytes::new(), 0));
-        if kind == RequestKind::Create {
+        if kind == Create {
             client.objects_created += 1;
             key = format!("{}{}", client.prefix, client.objects_created).into();
         }
@@ -231,32 +213,27 @@ impl LoadGenerator {
         let list =
             |at| requests::list(prefix, prefix.clone().into(), OBJECTS_PER_CLIENT as i64, at);
         let value = |key: &Bytes| OBJECTS.heartbeat(key.len() as u64, revision as u64).1;
-        let range = match kind {
-            RequestKind::Get => Some(requests::get(&key, 0)),
-            RequestKind::StaleGet => Some(requests::get(&key, client.revision)),
-            RequestKind::GetRevision => {
-                Some(requests::get(&Bytes::from_static(b"/registry/pods"), 0))
+        let Self {
+            connection,
+            range,
+            txn,
+            watch,
+            ..
+        } = self;
+        let stream = match kind {
+            Get => connection.call(range, &requests::get(&key, 0)),
+            StaleGet => connection.call(range, &requests::get(&key, client.revision)),
+            GetRevision => connection.call(range, &requests::get(&"/registry/pods".into(), 0)),
+            List => connection.call(range, &list(0)),
+            StaleList => connection.call(range, &list(client.revision)),
+            Update => connection.call(txn, &requests::update(&key, value(&key), revision)),
+            Create => connection.call(txn, &requests::create(&key, value(&key), 0)),
+            Delete => connection.call(txn, &requests::delete(&key, revision)),
+            Watch => {
+                let stream = connection.open_stream(watch);
+                connection.send(stream, &requests::watch(prefix, client.revision), false);
+                stream
             }
-            RequestKind::List => Some(list(0)),
-            RequestKind::StaleList => Some(list(client.revision)),
-            _ => None,
-        };
-        let txn = match kind {
-            RequestKind::Update => Some(requests::update(&key, value(&key), revision)),
-            RequestKind::Create => Some(requests::create(&key, value(&key), 0)),
-            RequestKind::Delete => Some(requests::delete(&key, revision)),
-            _ => None,
-        };
-        let connection = &mut self.connection;
-        let stream = if let Some(range) = range {
-            connection.call(&self.range, |out| encode(&range, out))
-        } else if let Some(txn) = txn {
-            connection.call(&self.txn, |out| encode(&txn, out))
-        } else {
-            let stream = connection.open_stream(&self.watch);
-            let watch = requests::watch(prefix, client.revision);
-            connection.send(stream, |out| encode(&watch, out), false);
-            stream
         };
         let call = Call {
             client: number,
@@ -269,10 +246,7 @@ impl LoadGenerator {
 
     fn on_response(&mut self, call: &Call, message: Bytes) -> Result<(), String> {
         let client = &mut self.clients[call.client];
-        if matches!(
-            call.kind,
-            RequestKind::Update | RequestKind::Create | RequestKind::Delete
-        ) {
+        if matches!(call.kind, Update | Create | Delete) {
             let response: pb::TxnResponse = decode(message)?;
             if !response.succeeded {
                 return Err(format!(
@@ -282,10 +256,10 @@ impl LoadGenerator {
             }
             client.revision = response.header.unwrap_or_default().revision;
             client.objects.retain(|(key, _)| *key != call.key);
-            if call.kind != RequestKind::Delete {
+            if call.kind != Delete {
                 client.objects.push((call.key.clone(), client.revision));
             }
-        } else if call.kind != RequestKind::Watch {
+        } else if call.kind != Watch {
             let response: pb::RangeResponse = decode(message)?;
             let revision = response.header.unwrap_or_default().revision;
             client.revision = client.revision.max(revision);

@@ -13,23 +13,24 @@ mod mixture;
 mod progress;
 mod report;
 mod requests;
-mod server;
 mod slow_disk;
 mod watch_latency;
 mod watcher;
 mod writer;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
 use crate::benchmarks::memory;
 use crate::benchmarks::memory::objects::Objects;
+use crate::benchmarks::output::write_report;
+use crate::error::Context as _;
+use crate::server::{BENCHMARK_FLAGS, Server};
 use crate::usage::cpu_seconds;
 pub(crate) use report::Spread;
 use report::{Metric, Row, Target, format_number, table};
-use server::Server;
 
 /// Options of the `kubernetes` subcommand.
 #[derive(Args)]
@@ -128,8 +129,6 @@ trait Benchmark: Sized {
 /// Runs the workloads, prints the table and writes the report. A missed target is not an error,
 /// because disk performance varies from minute to minute.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
-    let directory = disk.join(format!("quorate-kubernetes-{}", std::process::id()));
     let workloads = match (options.short, &options.only[..]) {
         (true, _) => &SHORT[..],
         (false, []) => Workload::value_variants(),
@@ -148,26 +147,19 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let mut rows = Vec::new();
     let mut failures = Vec::new();
     for workload in workloads {
-        let measured = measure(options, &directory, *workload, scale).await;
-        let _ = std::fs::remove_dir_all(&directory);
-        match measured {
+        match measure(options, *workload, scale).await {
             Ok(workload_rows) => rows.extend(workload_rows),
             Err(error) => failures.push(format!("{workload:?}: {error}")),
         }
     }
-    write_report(&options.output, &rows)?;
+    write_report(&options.output, "kubernetes", &table(&rows), &rows, None)?;
     if !failures.is_empty() {
         return Err(failures.join("\n"));
     }
     Ok(true)
 }
 
-async fn measure(
-    options: &Options,
-    directory: &Path,
-    workload: Workload,
-    scale: Scale,
-) -> Result<Vec<Row>, String> {
+async fn measure(options: &Options, workload: Workload, scale: Scale) -> Result<Vec<Row>, String> {
     let run_workload = match workload {
         Workload::Heartbeats => alternate::<heartbeats::Heartbeats>,
         Workload::Lists => alternate::<lists::Lists>,
@@ -177,57 +169,47 @@ async fn measure(
         Workload::FanOut => alternate::<fan_out::FanOut>,
         Workload::SlowDisk => alternate::<slow_disk::SlowDisk>,
         Workload::Leases => alternate::<leases::Leases>,
-        Workload::Memory => return measure_memory(options, directory).await,
+        Workload::Memory => return measure_memory(options).await,
     };
-    run_workload(options, directory, scale)
+    run_workload(options, scale)
 }
 
 /// Alternates rounds between the servers. Each server is paused while the other is measured.
-fn alternate<B: Benchmark>(
-    options: &Options,
-    directory: &Path,
-    scale: Scale,
-) -> Result<Vec<Row>, String> {
+fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, String> {
     let mut sides = Vec::new();
-    let members = usize::try_from(options.members).expect("the member count fits in a usize");
+    let members = options.members as usize;
     for (name, binary) in [("quorate", &options.ours), ("etcd", &options.etcd)] {
         eprintln!("{}: loading data into {name}", B::NAME);
-        let mut server = Server::start(name, binary, directory, members, &B::wrapper())?;
-        let bench = B::prepare(&server, scale).map_err(|error| server.fail(&error))?;
-        server.pause(true)?;
+        let parent = options.directory.as_deref();
+        let mut server = Server::new(name, binary, parent, members, &BENCHMARK_FLAGS)?;
+        for member in server.cluster.iter_mut() {
+            member.wrapper = B::wrapper();
+        }
+        server.start()?;
+        let bench = B::prepare(&server, scale).context(name)?;
+        server.pause(true);
         sides.push((server, bench));
     }
     // For each server, one list of samples per metric, plus one for the client's CPU usage.
     let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::METRICS.len() + 1]);
     for round in 1..=scale.rounds {
         for ((server, bench), samples) in sides.iter_mut().zip(&mut rounds) {
-            server.pause(false)?;
+            server.pause(false);
+            server.wait_until_ready()?;
             let (started, cpu) = (Instant::now(), cpu_seconds(std::process::id()));
-            let figures = bench.round(server);
-            let mut figures = figures.map_err(|error| server.fail(&error))?;
+            let mut figures = bench.round(server).context(&server.name)?;
             let cpu = cpu_seconds(std::process::id()) - cpu;
-            server.pause(true)?;
+            server.pause(true);
             figures.push(cpu / started.elapsed().as_secs_f64());
-            let formatted: Vec<_> = figures
-                .iter()
-                .map(|figure| format_number(*figure))
-                .collect();
-            let (name, all) = (server.name, scale.rounds);
-            eprintln!(
-                "{}: round {round} of {all}, {name}: {}",
-                B::NAME,
-                formatted.join(", ")
-            );
+            let texts: Vec<_> = figures.iter().copied().map(format_number).collect();
+            let (name, all, texts) = (&server.name, scale.rounds, texts.join(", "));
+            eprintln!("{}: round {round} of {all}, {name}: {texts}", B::NAME);
             for (samples, figure) in samples.iter_mut().zip(figures) {
                 samples.push(figure);
             }
         }
     }
-    let client = Metric {
-        label: "client CPU",
-        unit: "cores",
-        target: Target::None,
-    };
+    let client = Metric::new("client CPU", "cores", Target::None);
     let figures = B::METRICS.iter().copied().chain([client]);
     let [ours, etcd] = rounds;
     let rows = figures.zip(ours.into_iter().zip(etcd));
@@ -237,14 +219,15 @@ fn alternate<B: Benchmark>(
 }
 
 /// Measures memory and disk use in a single round, because sizes do not vary between rounds.
-async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>, String> {
-    let [ours, etcd] =
-        memory::cost_per_byte(&options.ours, &options.etcd, options.pods, directory).await?;
-    let figure = |label, limit| Metric {
-        label,
-        unit: "bytes",
-        target: Target::AtMost(limit),
-    };
+async fn measure_memory(options: &Options) -> Result<Vec<Row>, String> {
+    let [ours, etcd] = memory::cost_per_byte(
+        &options.ours,
+        &options.etcd,
+        options.pods,
+        options.directory.clone(),
+    )
+    .await?;
+    let figure = |label, limit| Metric::new(label, "bytes", Target::AtMost(limit));
     let memory = figure("memory per stored byte", 0.5);
     let disk = figure("disk space per stored byte", 0.3);
     Ok(vec![
@@ -259,16 +242,4 @@ fn pod_10kb(pod: usize, version: u64) -> Vec<u8> {
     let mut value = OBJECTS.pod(pod as u64, version).1;
     value.truncate(10_000);
     value
-}
-
-fn write_report(output: &Path, rows: &[Row]) -> Result<(), String> {
-    let text = table(rows);
-    println!("\n{text}");
-    let fail = |error: std::io::Error| format!("{}: {error}", output.display());
-    std::fs::create_dir_all(output).map_err(fail)?;
-    std::fs::write(output.join("kubernetes.md"), text).map_err(fail)?;
-    let json = serde_json::to_string_pretty(rows).map_err(|error| error.to_string())?;
-    std::fs::write(output.join("kubernetes.json"), json).map_err(fail)?;
-    println!("Wrote the table and JSON to {}", output.display());
-    Ok(())
 }

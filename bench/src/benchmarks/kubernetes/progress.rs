@@ -2,16 +2,16 @@
 //! watch reaches a target revision.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::heartbeats::heartbeat;
 use super::report::{Metric, Target};
-use super::server::Server;
 use super::watcher::Watcher;
-use super::writer::{Pace, Writer};
-use super::{Benchmark, NODE_LEASES, OBJECTS, Scale};
-use crate::quantile::quantile_ms;
+use super::writer::Writer;
+use super::{Benchmark, NODE_LEASES, Scale};
+use crate::benchmarks::threads::under_load;
+use crate::http2::Pace;
+use crate::server::Server;
+use crate::stats::quantile_ms;
 
 const NODES: u64 = 5_000;
 const EVENTS_PER_SECOND: u32 = 5_000;
@@ -29,48 +29,32 @@ pub(super) struct Progress {
 impl Benchmark for Progress {
     const NAME: &'static str = "progress";
     const METRICS: &'static [Metric] = &[
-        Metric {
-            label: "p99.9 time for a watch to reach the requested revision",
-            unit: "ms",
-            target: Target::AtMost(10.0),
-        },
-        Metric {
-            label: "events delivered after a progress notification that covered them",
-            unit: "events",
-            target: Target::AtMost(0.0),
-        },
+        Metric::new(
+            "p99.9 time for a watch to reach the requested revision",
+            "ms",
+            Target::AtMost(10.0),
+        ),
+        Metric::new(
+            "events delivered after a progress notification that covered them",
+            "events",
+            Target::AtMost(0.0),
+        ),
     ];
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
-        let keys = (0..NODES).map(|node| OBJECTS.heartbeat(node, 0).0);
-        let mut nodes = Writer::new(server, keys)?;
-        nodes.create(&mut heartbeat)?;
         Ok(Self {
-            nodes,
+            nodes: Writer::nodes(server, NODES)?,
             time: scale.round_duration,
         })
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
-        let is_done = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let caches = scope.spawn(|| {
-                let result = poll_progress(server, self.time);
-                is_done.store(true, Ordering::Relaxed);
-                result
-            });
-            let written = self.nodes.write(
-                0..NODES as usize,
-                Pace::PerSecond(EVENTS_PER_SECOND),
-                &mut heartbeat,
-                &mut |_| !is_done.load(Ordering::Relaxed),
-            );
-            let (latencies, late_events) =
-                caches.join().expect("the watcher thread does not panic")?;
-            written?;
-            let p999 = quantile_ms(latencies.into_iter(), 0.999);
-            Ok(vec![p999, late_events as f64])
-        })
+        let poll = || poll_progress(server, self.time);
+        let ((latencies, late_events), _) = under_load(poll, |is_running| {
+            let pace = Pace::PerSecond(EVENTS_PER_SECOND);
+            self.nodes.write(NODES as usize, pace, |_| is_running())
+        })?;
+        Ok(vec![quantile_ms(latencies, 0.999), late_events as f64])
     }
 }
 
@@ -119,7 +103,7 @@ fn poll_progress(server: &Server, time: Duration) -> Result<(Vec<Duration>, usiz
             return Ok((latencies, late_events));
         }
         if started.elapsed() > time + PROGRESS_TIMEOUT {
-            return Err(server.fail(&"timed out waiting for a watch progress notification"));
+            return Err("timed out waiting for a watch progress notification".into());
         }
         if Instant::now() >= next {
             next += INTERVAL;

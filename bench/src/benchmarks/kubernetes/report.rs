@@ -6,9 +6,19 @@ use std::fmt::Write as _;
 /// A quantity that a workload measures, and Quorate's target for it.
 #[derive(Clone, Copy)]
 pub(super) struct Metric {
-    pub(super) label: &'static str,
-    pub(super) unit: &'static str,
-    pub(super) target: Target,
+    label: &'static str,
+    unit: &'static str,
+    target: Target,
+}
+
+impl Metric {
+    pub(super) const fn new(label: &'static str, unit: &'static str, target: Target) -> Self {
+        Self {
+            label,
+            unit,
+            target,
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -137,11 +147,7 @@ mod tests {
 
     #[test]
     fn json_keeps_the_released_row_names() {
-        let metric = Metric {
-            label: "p99 write latency",
-            unit: "ms",
-            target: Target::None,
-        };
+        let metric = Metric::new("p99 write latency", "ms", Target::None);
         let row = Row::new("mixture", metric, [vec![1.0], vec![2.0]]);
         assert_eq!(serde_json::to_value(row).unwrap()["what"], "p99 of writes");
     }
@@ -149,11 +155,7 @@ mod tests {
     #[test]
     fn row_checks_median_against_target_and_shows_range() {
         let row = |target| {
-            let metric = Metric {
-                label: "p99 of writes",
-                unit: "ms",
-                target,
-            };
+            let metric = Metric::new("p99 of writes", "ms", target);
             Row::new("heartbeats", metric, [vec![9.0, 1.0, 2.0], vec![10.0; 3]])
         };
         assert_eq!(row(Target::AtMost(2.0)).is_reached, Some(true));

@@ -6,13 +6,14 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_testkit::requests::operation;
 
-pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
-pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
-pub(super) const COMPACT: &str = "/etcdserverpb.KV/Compact";
-pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-pub(super) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(super) const RANGE: &str = "KV/Range";
+pub(super) const RANGE_STREAM: &str = "KV/RangeStream";
+pub(super) const TXN: &str = "KV/Txn";
+pub(super) const COMPACT: &str = "KV/Compact";
+pub(super) const WATCH: &str = "Watch/Watch";
+pub(super) const LEASE_GRANT: &str = "Lease/LeaseGrant";
 
 /// gRPC metadata for watches, which makes a member close the stream when it loses its leader.
 pub(super) const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
@@ -75,9 +76,6 @@ pub(super) fn delete(key: &Bytes, revision: i64) -> pb::TxnRequest {
 }
 
 fn if_unchanged(key: &Bytes, revision: i64, then: Request, get_on_failure: bool) -> pb::TxnRequest {
-    let operation = |request| pb::RequestOp {
-        request: Some(request),
-    };
     let read = Request::RequestRange(pb::RangeRequest {
         key: key.clone(),
         ..Default::default()

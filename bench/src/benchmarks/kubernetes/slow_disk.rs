@@ -1,19 +1,18 @@
 //! Slow disk workload: measures read latency under write load while `strace` delays every fsync.
 //! This works for any binary and needs no privileges.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::heartbeats::heartbeat;
 use super::report::{Metric, Target};
 use super::requests;
-use super::server::{Server, encode};
-use super::writer::{Pace, Writer};
+use super::writer::Writer;
 use super::{Benchmark, OBJECTS, Scale};
-use crate::http2::EventKind;
-use crate::quantile::quantile_ms;
+use crate::benchmarks::threads::under_load;
+use crate::http2::{Call, Connection, Pace};
+use crate::server::Server;
+use crate::stats::quantile_ms;
 
 const NODES: u64 = 5_000;
 const WRITERS: usize = 40;
@@ -27,16 +26,12 @@ pub(super) struct SlowDisk {
 impl Benchmark for SlowDisk {
     const NAME: &'static str = "slow-disk";
     const METRICS: &'static [Metric] = &[
-        Metric {
-            label: "p99 linearizable get latency with 40 writers and a 20 ms fsync delay",
-            unit: "ms",
-            target: Target::AtMost(5.0),
-        },
-        Metric {
-            label: "write throughput",
-            unit: "1/s",
-            target: Target::None,
-        },
+        Metric::new(
+            "p99 linearizable get latency with 40 writers and a 20 ms fsync delay",
+            "ms",
+            Target::AtMost(5.0),
+        ),
+        Metric::new("write throughput", "1/s", Target::None),
     ];
 
     fn wrapper() -> Vec<String> {
@@ -49,34 +44,20 @@ impl Benchmark for SlowDisk {
     }
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
-        let keys = (0..NODES).map(|node| OBJECTS.heartbeat(node, 0).0);
-        let mut nodes = Writer::new(server, keys)?;
-        nodes.create(&mut heartbeat)?;
         Ok(Self {
-            nodes,
+            nodes: Writer::nodes(server, NODES)?,
             time: scale.round_duration,
         })
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
-        let is_done = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let reading = scope.spawn(|| {
-                let reads = read(server, self.time);
-                is_done.store(true, Ordering::Relaxed);
-                reads
-            });
-            let started = Instant::now();
-            let writes = self.nodes.write(
-                0..NODES as usize,
-                Pace::InFlight(WRITERS),
-                &mut heartbeat,
-                &mut |_| !is_done.load(Ordering::Relaxed),
-            )?;
-            let rate = writes.len() as f64 / started.elapsed().as_secs_f64();
-            let reads = reading.join().expect("the reader thread does not panic")?;
-            Ok(vec![quantile_ms(reads.into_iter(), 0.99), rate])
-        })
+        let read = || read(server, self.time);
+        let (reads, rate) = under_load(read, |is_running| {
+            let (started, pace) = (Instant::now(), Pace::InFlight(WRITERS));
+            let writes = self.nodes.write(NODES as usize, pace, |_| is_running())?;
+            Ok(writes.len() as f64 / started.elapsed().as_secs_f64())
+        })?;
+        Ok(vec![quantile_ms(reads, 0.99), rate])
     }
 }
 
@@ -85,31 +66,15 @@ impl Benchmark for SlowDisk {
 fn read(server: &Server, time: Duration) -> Result<Vec<Duration>, String> {
     let mut connection = server.connect()?;
     let method = connection.method(requests::RANGE, &[]);
-    let mut open = std::collections::HashMap::new();
-    let (mut latencies, mut events) = (Vec::new(), Vec::new());
-    let started = Instant::now();
-    let mut sent = 0u32;
-    loop {
-        let due = started + Duration::from_secs(1) * sent / READS_PER_SECOND;
-        let is_done = due >= started + time;
-        if is_done && open.is_empty() {
-            return Ok(latencies);
-        }
-        if !is_done && due <= Instant::now() {
-            let key = Bytes::from(OBJECTS.heartbeat(u64::from(sent) % NODES, 0).0);
-            let get = requests::get(&key, 0);
-            open.insert(connection.call(&method, |out| encode(&get, out)), due);
-            sent += 1;
-            continue;
-        }
-        let polled = connection.exchange((!is_done).then_some(due), &mut events);
-        polled.map_err(|error| server.fail(&format!("read failed: {error}")))?;
-        for event in events.drain(..) {
-            match (event.kind, open.remove(&event.stream)) {
-                (EventKind::Message(_), Some(due)) => latencies.push(due.elapsed()),
-                (EventKind::End, Some(_)) => return Err(server.fail(&"a read was rejected")),
-                _ => {}
-            }
-        }
+    let end = Instant::now() + time;
+    let send = |connection: &mut Connection, number: u64, due| {
+        let key = Bytes::from(OBJECTS.heartbeat(number % NODES, 0).0);
+        (due < end).then(|| connection.call(&method, &requests::get(&key, 0)))
+    };
+    let mut reads = Vec::new();
+    connection.drive(Pace::PerSecond(READS_PER_SECOND), send, |it| reads.push(it))?;
+    if reads.iter().any(|read| read.response.is_none()) {
+        return Err("a read was rejected".into());
     }
+    Ok(reads.iter().map(Call::latency).collect())
 }

@@ -21,12 +21,8 @@ pub(super) fn from_commit_to_last(
     let revisions = commits.iter().map(|(revision, _)| revision);
     for (number, arrivals) in watchers.iter().enumerate() {
         let received = arrivals.iter().map(|(revision, _)| revision);
-        if let Some(at) = revisions
-            .clone()
-            .zip(received)
-            .find(|(expected, actual)| expected != actual)
-        {
-            let (written, received) = at;
+        let mut pairs = revisions.clone().zip(received);
+        if let Some((written, received)) = pairs.find(|(written, received)| written != received) {
             return Err(format!(
                 "watcher {number} received revision {received}, expected {written}"
             ));

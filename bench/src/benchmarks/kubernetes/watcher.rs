@@ -1,15 +1,16 @@
 //! Emulates an API server's watches: one stream per resource type, all on one connection.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
 
 use super::requests;
-use super::server::{Server, decode, encode};
 use super::writer::Write;
-use crate::http2::{Connection, Event, EventKind};
+use crate::benchmarks::threads::{concurrently, in_parallel};
+use crate::http2::{Connection, EventKind, decode};
+use crate::server::Server;
 
 /// The timeout for the remaining events after the writes have finished.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,27 +20,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The revision of an event and the time that it arrived.
 pub(super) type Arrival = (i64, Instant);
 
-/// The revision at which watchers stop. It is 0 until the writer has finished.
-#[derive(Default)]
-pub(super) struct FinalRevision(AtomicI64);
-
-impl FinalRevision {
-    /// Sets the final revision to that of the last write. If the writes failed, watchers stop
-    /// immediately.
-    pub(super) fn set_from(&self, writes: &Result<Vec<Write>, String>) {
+/// Runs `write` while each watcher records its events. Returns the writes and, for each watcher,
+/// the arrivals up to the last write.
+pub(super) fn watch_writes(
+    watchers: Vec<Watcher>,
+    write: impl FnOnce() -> Result<Vec<Write>, String>,
+) -> Result<(Vec<Write>, Vec<Vec<Arrival>>), String> {
+    let last = OnceLock::new();
+    let watch = || in_parallel(watchers, |watcher| watcher.collect_arrivals(&last));
+    let (arrivals, writes) = concurrently(watch, || {
+        let writes = write();
+        // If the writes failed, revision 0 stops the watchers immediately.
         let revisions = writes.iter().flatten().map(|write| write.revision);
-        self.0
-            .store(revisions.max().unwrap_or(i64::MIN), Ordering::Release);
-    }
-
-    fn is_reached(&self, newest: i64) -> bool {
-        let last = self.0.load(Ordering::Acquire);
-        last != 0 && newest >= last
-    }
-
-    fn is_set(&self) -> bool {
-        self.0.load(Ordering::Acquire) != 0
-    }
+        last.get_or_init(|| revisions.max().unwrap_or(0));
+        writes
+    });
+    Ok((writes?, arrivals?))
 }
 
 /// A connection with established watches.
@@ -63,7 +59,7 @@ impl Watcher {
         for (number, prefix) in prefixes.iter().enumerate() {
             let stream = connection.open_stream(&method);
             let request = requests::watch(prefix, revision);
-            connection.send(stream, |out| encode(&request, out), false);
+            connection.send(stream, &request, false);
             watches.insert(stream, number);
         }
         let mut watcher = Self {
@@ -89,9 +85,8 @@ impl Watcher {
         if !self.buffered.is_empty() {
             return Ok(std::mem::take(&mut self.buffered));
         }
-        let mut events: Vec<Event> = Vec::new();
-        let polled = self.connection.exchange(until, &mut events);
-        polled.map_err(|error| format!("watch failed: {error}"))?;
+        let mut events = Vec::new();
+        self.connection.exchange(until, &mut events)?;
         let now = Instant::now();
         let mut updates = Vec::new();
         for event in events {
@@ -113,19 +108,20 @@ impl Watcher {
     /// Requests a progress notification on every watch stream.
     pub(super) fn request_progress(&mut self) {
         for stream in self.watches.keys() {
-            self.connection
-                .send(*stream, |out| encode(&requests::progress(), out), false);
+            self.connection.send(*stream, &requests::progress(), false);
         }
     }
 
-    /// Records the events of the first watch up to the final revision. An event on any other watch
-    /// is an error.
-    pub(super) fn collect_arrivals(mut self, last: &FinalRevision) -> Result<Vec<Arrival>, String> {
+    /// Records the events of the first watch up to revision `last`, which is set once the writes
+    /// have finished. An event on any other watch is an error.
+    fn collect_arrivals(mut self, last: &OnceLock<i64>) -> Result<Vec<Arrival>, String> {
         let mut arrivals = Vec::new();
         let mut newest = 0;
         let mut set_at = None;
-        while !last.is_reached(newest) {
-            if last.is_set() && set_at.get_or_insert_with(Instant::now).elapsed() > DRAIN_TIMEOUT {
+        while last.get().is_none_or(|last| newest < *last) {
+            if last.get().is_some()
+                && set_at.get_or_insert_with(Instant::now).elapsed() > DRAIN_TIMEOUT
+            {
                 return Err(format!(
                     "timed out waiting for a watch event after revision {newest}"
                 ));

@@ -8,19 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
-use super::requests;
-use super::server::{Server, decode, encode};
-use crate::http2::{Connection, EventKind, Method};
-
-/// The schedule for sending writes.
-#[derive(Clone, Copy)]
-pub(super) enum Pace {
-    /// Open loop at a fixed rate. Latency counts from the scheduled send time, which avoids
-    /// coordinated omission.
-    PerSecond(u32),
-    /// Closed loop with this many writes in flight.
-    InFlight(usize),
-}
+use super::{OBJECTS, requests};
+use crate::http2::{Connection, EventKind, Method, Pace, decode};
+use crate::server::Server;
 
 /// The timing and revision of an acknowledged write.
 #[derive(Clone, Copy)]
@@ -37,6 +27,16 @@ impl Write {
     }
 }
 
+/// Returns the highest latency, in milliseconds, of the writes that overlap the interval `time`.
+pub(super) fn max_latency_ms(writes: &[Write], time: &Range<Instant>) -> f64 {
+    let overlaps = |write: &&Write| write.acked >= time.start && write.due <= time.end;
+    let longest = writes.iter().filter(overlaps).map(Write::latency).max();
+    longest.unwrap_or_default().as_secs_f64() * 1000.0
+}
+
+/// A function that builds a value from an object's index and version.
+type ValueFn = Box<dyn Fn(usize, u64) -> Vec<u8>>;
+
 struct Object {
     key: Bytes,
     /// The object's mod revision, or 0 before it is created.
@@ -51,11 +51,32 @@ pub(super) struct Writer {
     txn: Method,
     objects: Vec<Object>,
     next: usize,
+    pub(super) value: ValueFn,
 }
 
 impl Writer {
-    /// Connects a writer for the objects with these keys, which must not exist yet.
-    pub(super) fn new(server: &Server, keys: impl Iterator<Item = String>) -> Result<Self, String> {
+    /// Creates the Lease objects of `count` nodes.
+    pub(super) fn nodes(server: &Server, count: u64) -> Result<Self, String> {
+        let keys = (0..count).map(|node| OBJECTS.heartbeat(node, 0).0);
+        let value = |node, version| OBJECTS.heartbeat(node as u64, version).1;
+        Self::create(server, keys, Box::new(value))
+    }
+
+    /// Creates `count` pods, whose values `value` builds from a pod's index and version.
+    pub(super) fn pods(
+        server: &Server,
+        count: usize,
+        value: fn(usize, u64) -> Vec<u8>,
+    ) -> Result<Self, String> {
+        let keys = (0..count as u64).map(|pod| OBJECTS.pod(pod, 0).0);
+        Self::create(server, keys, Box::new(value))
+    }
+
+    fn create(
+        server: &Server,
+        keys: impl Iterator<Item = String>,
+        value: ValueFn,
+    ) -> Result<Self, String> {
         let connection = server.connect()?;
         let objects = keys.map(|key| Object {
             key: key.into(),
@@ -63,36 +84,25 @@ impl Writer {
             version: 0,
             is_in_flight: false,
         });
-        Ok(Self {
+        let mut writer = Self {
             txn: connection.method(requests::TXN, &[]),
             connection,
             objects: objects.collect(),
             next: 0,
-        })
+            value,
+        };
+        let count = writer.objects.len();
+        writer.write(count, Pace::InFlight(64), |sent| sent < count)?;
+        Ok(writer)
     }
 
-    /// Creates all objects.
-    pub(super) fn create(
-        &mut self,
-        value: &mut dyn FnMut(usize, u64) -> Vec<u8>,
-    ) -> Result<(), String> {
-        let count = self.objects.len();
-        let all = 0..count;
-        let written = self.write(all, Pace::InFlight(64), value, &mut |sent| sent < count);
-        written.map(drop)
-    }
-
-    /// Writes the objects in `indexes` round-robin while `keep_going` returns `true`, then waits
-    /// for the remaining responses.
-    ///
-    /// `keep_going` receives the number of writes sent. `value` builds a value from an object's
-    /// index and version.
+    /// Writes the first `count` objects round-robin while `keep_going` returns `true`, then waits
+    /// for the remaining responses. `keep_going` receives the number of writes sent.
     pub(super) fn write(
         &mut self,
-        indexes: Range<usize>,
+        count: usize,
         pace: Pace,
-        value: &mut dyn FnMut(usize, u64) -> Vec<u8>,
-        keep_going: &mut dyn FnMut(usize) -> bool,
+        keep_going: impl Fn(usize) -> bool,
     ) -> Result<Vec<Write>, String> {
         let started = Instant::now();
         let mut open = HashMap::new();
@@ -105,7 +115,7 @@ impl Writer {
             let due = loop {
                 let due = match pace {
                     Pace::PerSecond(rate) => started + Duration::from_secs(sent as u64) / rate,
-                    Pace::InFlight(count) if open.len() < count => now,
+                    Pace::InFlight(limit) if open.len() < limit => now,
                     Pace::InFlight(_) => break None,
                 };
                 is_done = !keep_going(sent);
@@ -115,21 +125,20 @@ impl Writer {
                 if due > now {
                     break Some(due);
                 }
-                if !indexes.contains(&self.next) {
-                    self.next = indexes.start;
+                if self.next >= count {
+                    self.next = 0;
                 }
                 if self.objects[self.next].is_in_flight {
                     break None;
                 }
-                open.insert(self.send(value), (self.next, due));
+                open.insert(self.send(), (self.next, due));
                 self.next += 1;
                 sent += 1;
             };
             if is_done && open.is_empty() {
                 return Ok(writes);
             }
-            let polled = self.connection.exchange(due, &mut events);
-            polled.map_err(|error| format!("write failed: {error}"))?;
+            self.connection.exchange(due, &mut events)?;
             let acked = Instant::now();
             for event in events.drain(..) {
                 let EventKind::Message(message) = event.kind else {
@@ -151,15 +160,15 @@ impl Writer {
     }
 
     /// Queues the write of the next object, and returns its stream ID.
-    fn send(&mut self, value: &mut dyn FnMut(usize, u64) -> Vec<u8>) -> u32 {
+    fn send(&mut self) -> u32 {
         let object = &mut self.objects[self.next];
         object.is_in_flight = true;
-        let value = value(self.next, object.version);
+        let value = (self.value)(self.next, object.version);
         let request = match object.revision {
             0 => requests::create(&object.key, value, 0),
             revision => requests::update(&object.key, value, revision),
         };
-        self.connection.call(&self.txn, |out| encode(&request, out))
+        self.connection.call(&self.txn, &request)
     }
 
     fn on_response(&mut self, number: usize, message: Bytes) -> Result<i64, String> {

@@ -19,16 +19,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use hdrhistogram::Histogram;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
-use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tonic::transport::Channel;
 
-use crate::cluster::Cluster;
-use crate::usage::resident_bytes;
+use crate::error::Context as _;
+use crate::server::Server;
+use crate::stats::Latencies;
+use crate::usage::{anonymous_bytes, resident_bytes};
 use objects::{Objects, PODS_PER_NODE};
 use peak::PeakSampler;
 
@@ -114,10 +115,9 @@ struct Point {
 /// A function that returns a pod's key and value, given its number and version.
 type PodFn = fn(Objects, u64, u64) -> (String, Vec<u8>);
 
-struct ServerUnderTest {
-    name: &'static str,
-    cluster: Cluster,
-    directory: PathBuf,
+/// A server and the pods that it stores.
+struct PodStore {
+    server: Server,
     /// Measures the disk space used under the server's directory.
     disk_bytes: fn(&Path) -> Result<u64, String>,
     client: KvClient<Channel>,
@@ -129,11 +129,7 @@ struct ServerUnderTest {
 
 /// Runs the benchmark and writes the report.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    let temporary = std::env::temp_dir().join(format!("quorate-memory-{}", std::process::id()));
-    let directory = options.directory.clone().unwrap_or(temporary);
-    let outcome = measure(options, &directory, true).await;
-    let _ = std::fs::remove_dir_all(&directory);
-    plot::write_report(&options.output, &outcome?)?;
+    plot::write_report(&options.output, &measure(options, true).await?)?;
     Ok(true)
 }
 
@@ -150,7 +146,7 @@ pub(crate) async fn cost_per_byte(
     ours: &Path,
     etcd: &Path,
     pods: u64,
-    directory: &Path,
+    directory: Option<PathBuf>,
 ) -> Result<[CostPerByte; 2], String> {
     let options = Options {
         ours: ours.to_path_buf(),
@@ -161,10 +157,10 @@ pub(crate) async fn cost_per_byte(
         seed: 1,
         encrypted: false,
         output: PathBuf::new(),
-        directory: None,
+        directory,
         whole_file_system: false,
     };
-    let points = measure(&options, directory, false).await?;
+    let points = measure(&options, false).await?;
     let point = points.last().ok_or("nothing was measured")?;
     let etcd = point.etcd.ok_or("etcd was not measured")?;
     Ok([point.ours, etcd].map(|figures| CostPerByte {
@@ -173,21 +169,10 @@ pub(crate) async fn cost_per_byte(
     }))
 }
 
-async fn measure(
-    options: &Options,
-    directory: &Path,
-    restarts: bool,
-) -> Result<Vec<Point>, String> {
-    let pod: PodFn = match options.encrypted {
-        true => Objects::encrypted_pod,
-        false => Objects::pod,
-    };
-    let mut servers = vec![start("quorate", &options.ours, directory, pod).await?];
-    if options.whole_file_system {
-        servers[0].disk_bytes = disk::file_system_bytes;
-    }
+async fn measure(options: &Options, restarts: bool) -> Result<Vec<Point>, String> {
+    let mut servers = vec![PodStore::start(options, "quorate", &options.ours).await?];
     if let Some(etcd) = &options.etcd {
-        servers.push(start("etcd", etcd, directory, pod).await?);
+        servers.push(PodStore::start(options, "etcd", etcd).await?);
     }
     let objects = Objects { seed: options.seed };
     let mut stored_bytes = 0;
@@ -196,17 +181,17 @@ async fn measure(
     for number in 1..=options.points {
         let end = options.pods * number / options.points;
         let mut written = 0;
-        for server in &mut servers {
-            written = server.write(objects, first..end, options.updates).await?;
+        for store in &mut servers {
+            let result = store.write(objects, first..end, options.updates).await;
+            written = result.context(&store.server.name)?;
         }
         first = end;
         stored_bytes += written;
-        let when_idle = async |server: &mut ServerUnderTest| server.figures(objects).await;
+        let when_idle = async |store: &mut PodStore| store.figures(objects).await;
         points.push(point(stored_bytes, &mut servers, when_idle).await?);
     }
     if restarts {
-        let restarted =
-            async |server: &mut ServerUnderTest| server.figures_after_restart(objects).await;
+        let restarted = async |store: &mut PodStore| store.figures_after_restart(objects).await;
         points.push(point(stored_bytes, &mut servers, restarted).await?);
     }
     Ok(points)
@@ -215,14 +200,14 @@ async fn measure(
 /// Measures each server in turn. The first server must be Quorate.
 async fn point(
     stored_bytes: u64,
-    servers: &mut [ServerUnderTest],
-    measure: impl AsyncFn(&mut ServerUnderTest) -> Result<Figures, String>,
+    servers: &mut [PodStore],
+    measure: impl AsyncFn(&mut PodStore) -> Result<Figures, String>,
 ) -> Result<Point, String> {
     let mut all = Vec::new();
-    for server in servers {
-        let figures = measure(server).await?;
+    for store in servers {
+        let figures = measure(store).await.context(&store.server.name)?;
         let gigabytes = stored_bytes as f64 / 1e9;
-        eprintln!("{gigabytes:.2} GB, {}: {figures:?}", server.name);
+        eprintln!("{gigabytes:.2} GB, {}: {figures:?}", store.server.name);
         all.push(figures);
     }
     Ok(Point {
@@ -232,61 +217,13 @@ async fn point(
     })
 }
 
-async fn start(
-    name: &'static str,
-    binary: &Path,
-    directory: &Path,
-    pod: PodFn,
-) -> Result<ServerUnderTest, String> {
-    let directory = directory.join(name);
-    std::fs::create_dir_all(&directory)
-        .map_err(|error| format!("{}: {error}", directory.display()))?;
-    let flags = ["--quota-backend-bytes=68719476736", "--log-level=error"].map(String::from);
-    let mut cluster = Cluster::new(binary, &directory, 1, &flags)?;
-    let (client, peak) = start_and_wait(name, &mut cluster).await?;
-    Ok(ServerUnderTest {
-        name,
-        cluster,
-        directory,
-        disk_bytes: |directory| Ok(disk::directory_bytes(directory)),
-        client,
-        peak,
-        pod,
-        revisions: Vec::new(),
-    })
-}
-
 /// Starts the server process and waits until it serves a read.
-async fn start_and_wait(
-    name: &str,
-    cluster: &mut Cluster,
-) -> Result<(KvClient<Channel>, PeakSampler), String> {
-    cluster.start(0)?;
-    let peak = PeakSampler::start(cluster.process_id(0).expect("the member was started"));
-    let url = cluster.client_urls()[0].clone();
-    let started = Instant::now();
-    loop {
-        if let Ok(client) = KvClient::connect(url.clone()).await
-            && { client.clone() }.range(get("/", 0)).await.is_ok()
-        {
-            return Ok((client, peak));
-        }
-        if let Some((_, log)) = cluster.exited_member() {
-            return Err(format!("{name} exited: {log}"));
-        }
-        if started.elapsed() > TIMEOUT {
-            return Err(format!("{name} is not responding at {url}"));
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-fn get(key: &str, revision: i64) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.as_bytes().to_vec().into(),
-        revision,
-        ..Default::default()
-    }
+async fn start(server: &mut Server) -> Result<(KvClient<Channel>, PeakSampler), String> {
+    server.cluster.try_launch()?;
+    let peak = PeakSampler::start(server.process());
+    server.wait_until_ready()?;
+    let client = KvClient::connect(format!("http://{}", server.address)).await;
+    Ok((client.context(&server.name)?, peak))
 }
 
 /// Writes an object. Returns its revision and the size of its key and value in bytes.
@@ -304,9 +241,26 @@ async fn put(
     Ok((header.unwrap_or_default().revision, bytes))
 }
 
-impl ServerUnderTest {
-    fn fail(&self, error: &dyn std::fmt::Display) -> String {
-        format!("{}: {error}", self.name)
+impl PodStore {
+    async fn start(options: &Options, name: &str, binary: &Path) -> Result<Self, String> {
+        let flags = ["--quota-backend-bytes=68719476736", "--log-level=error"];
+        let mut server = Server::new(name, binary, options.directory.as_deref(), 1, &flags)?;
+        server.startup_timeout = TIMEOUT;
+        let (client, peak) = start(&mut server).await?;
+        Ok(Self {
+            server,
+            disk_bytes: match options.whole_file_system {
+                true => disk::file_system_bytes,
+                false => |directory| Ok(disk::directory_bytes(directory)),
+            },
+            client,
+            peak,
+            pod: match options.encrypted {
+                true => Objects::encrypted_pod,
+                false => Objects::pod,
+            },
+            revisions: Vec::new(),
+        })
     }
 
     /// Creates the pods and updates each `updates` times. Returns the number of bytes written.
@@ -317,18 +271,14 @@ impl ServerUnderTest {
         updates: u64,
     ) -> Result<u64, String> {
         let mut bytes = 0;
-        self.revisions.resize(
-            usize::try_from(pods.end).expect("the pod count fits in a usize"),
-            Vec::new(),
-        );
+        self.revisions.resize(pods.end as usize, Vec::new());
         for version in 0..=updates {
             // Each pod belongs to one sequential writer, so both servers see a key's versions in
             // the same order.
             let writers = (0..WRITERS).map(|writer| {
-                let (client, pods, make) = (self.client.clone(), pods.clone(), self.pod);
+                let (mut client, pods, make) = (self.client.clone(), pods.clone(), self.pod);
                 tokio::spawn(async move {
                     let mut written = Vec::new();
-                    let mut client = client;
                     for pod in pods.filter(|pod| pod % WRITERS == writer) {
                         let (revision, mut bytes) =
                             put(&mut client, make(objects, pod, version)).await?;
@@ -347,10 +297,9 @@ impl ServerUnderTest {
                 })
             });
             for writer in writers.collect::<Vec<_>>() {
-                let written = writer.await.map_err(|error| self.fail(&error))?;
-                for (pod, revision, len) in written.map_err(|error| self.fail(&error))? {
-                    self.revisions[usize::try_from(pod).expect("the pod number fits in a usize")]
-                        .push(revision);
+                let written = writer.await.context("a writer failed")?;
+                for (pod, revision, len) in written.context("put")? {
+                    self.revisions[pod as usize].push(revision);
                     bytes += len as u64;
                 }
             }
@@ -372,21 +321,21 @@ impl ServerUnderTest {
     /// Kills the server, applies `prepare` to each of its files, and restarts it. Returns the
     /// milliseconds from start to first read.
     async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
-        self.cluster.kill(0);
-        disk::for_each_file(&self.directory, prepare).map_err(|error| self.fail(&error))?;
+        self.server.kill();
+        let directory = self.server.directory();
+        disk::for_each_file(directory, prepare).context(directory.display())?;
         let started = Instant::now();
-        (self.client, self.peak) = start_and_wait(self.name, &mut self.cluster).await?;
+        (self.client, self.peak) = start(&mut self.server).await?;
         Ok(started.elapsed().as_millis() as u64)
     }
 
     /// Waits for the server's memory use to settle, then takes all measurements.
     async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
-        let process = self.cluster.process_id(0);
-        let process = process.ok_or_else(|| self.fail(&"the server exited"))?;
+        let process = self.server.process();
         let started = Instant::now();
         let (mut last, mut since) = (0, Instant::now());
         while since.elapsed() < SETTLE_TIME && started.elapsed() < TIMEOUT {
-            let (_, anonymous) = resident_bytes(process);
+            let anonymous = anonymous_bytes(process);
             // Memory use can move either way: it falls after writes, and rises after a start while
             // values are loaded from files.
             if anonymous.abs_diff(last) > last / 200 {
@@ -394,7 +343,7 @@ impl ServerUnderTest {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let (resident_bytes, own_bytes) = resident_bytes(process);
+        let (resident_bytes, own_bytes) = (resident_bytes(process), anonymous_bytes(process));
         let newest_us = self.read(objects, false).await?;
         let oldest_us = self.read(objects, true).await?;
         Ok(Figures {
@@ -403,7 +352,7 @@ impl ServerUnderTest {
             restart_ms: None,
             cold_restart_ms: None,
             resident_bytes,
-            disk_bytes: (self.disk_bytes)(&self.directory)?,
+            disk_bytes: (self.disk_bytes)(self.server.directory())?,
             newest_us,
             oldest_us,
             hash_ms: self.hash().await?,
@@ -414,8 +363,7 @@ impl ServerUnderTest {
     /// `is_old` is set, and the latest otherwise.
     async fn read(&mut self, objects: Objects, is_old: bool) -> Result<Delay, String> {
         let mut random = SmallRng::seed_from_u64(objects.seed);
-        let mut latencies = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3)
-            .expect("the histogram bounds are valid");
+        let mut latencies = Latencies::new();
         for _ in 0..READS {
             let pod = random.random_range(0..self.revisions.len());
             let versions = &self.revisions[pod];
@@ -424,31 +372,30 @@ impl ServerUnderTest {
                 false => (versions.len() - 1, 0),
             };
             let (key, value) = (self.pod)(objects, pod as u64, version as u64);
-            let request = get(&key, revision);
+            let request = pb::RangeRequest {
+                revision,
+                ..requests::get(&key)
+            };
             let started = Instant::now();
             let response = self.client.range(request).await;
-            latencies.saturating_record(started.elapsed().as_micros() as u64);
-            let response = response.map_err(|error| self.fail(&error))?.into_inner();
+            latencies.record(started.elapsed());
+            let response = response.context("get")?.into_inner();
             if response.kvs.len() != 1 || response.kvs[0].value != value {
-                return Err(self.fail(&format!(
+                return Err(format!(
                     "version {version} of {key} differs from the value that was written"
-                )));
+                ));
             }
         }
         Ok(Delay {
-            p50: latencies.value_at_quantile(0.5),
-            p99: latencies.value_at_quantile(0.99),
+            p50: latencies.quantile_us(0.5),
+            p99: latencies.quantile_us(0.99),
         })
     }
 
     /// Returns the duration of `HashKV` over the whole store, in milliseconds.
     async fn hash(&self) -> Result<u64, String> {
-        let url = self.cluster.client_urls()[0].clone();
-        let client = MaintenanceClient::connect(url).await;
-        let mut client = client.map_err(|error| self.fail(&error))?;
-        let started = Instant::now();
-        let hash = client.hash_kv(pb::HashKvRequest { revision: 0 }).await;
-        hash.map_err(|error| self.fail(&error))?;
+        let (client, started) = (self.server.client()?, Instant::now());
+        client.hash_kv(0).await.context("HashKV")?;
         Ok(started.elapsed().as_millis() as u64)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::usage::resident_bytes;
+use crate::usage::anonymous_bytes;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -18,7 +18,7 @@ impl PeakSampler {
         let weak = Arc::downgrade(&peak);
         std::thread::spawn(move || {
             while let Some(peak) = weak.upgrade() {
-                peak.fetch_max(resident_bytes(process).1, Ordering::Relaxed);
+                peak.fetch_max(anonymous_bytes(process), Ordering::Relaxed);
                 std::thread::sleep(INTERVAL);
             }
         });

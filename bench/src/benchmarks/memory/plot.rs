@@ -7,6 +7,7 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 
 use super::{Figures, Point};
+use crate::benchmarks::output::{self, ChartResult};
 
 /// Each server's name, and its colors for the first and second line of a panel.
 const SERVERS: [(&str, [RGBColor; 2]); 2] = [
@@ -20,17 +21,7 @@ type Line = (&'static str, fn(&Figures) -> f64);
 /// Prints the table, and writes `memory.md`, `memory.json` and `memory.svg` to the `output`
 /// directory.
 pub(super) fn write_report(output: &Path, points: &[Point]) -> Result<(), String> {
-    let text = table(points);
-    println!("\n{text}");
-    let fail = |error: std::io::Error| format!("{}: {error}", output.display());
-    std::fs::create_dir_all(output).map_err(fail)?;
-    std::fs::write(output.join("memory.md"), text).map_err(fail)?;
-    let json = serde_json::to_string_pretty(points).map_err(|error| error.to_string())?;
-    std::fs::write(output.join("memory.json"), json).map_err(fail)?;
-    let file = output.join("memory.svg");
-    chart(points, &file).map_err(|error| format!("{}: {error}", file.display()))?;
-    println!("Wrote the table, JSON and chart to {}", output.display());
-    Ok(())
+    output::write_report(output, "memory", &table(points), points, Some(chart))
 }
 
 fn table(points: &[Point]) -> String {
@@ -71,7 +62,7 @@ fn gigabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e9
 }
 
-fn chart(points: &[Point], file: &Path) -> Result<(), Box<dyn std::error::Error>> {
+fn chart(points: &[Point], file: &Path) -> ChartResult {
     let area = SVGBackend::new(file, (1140, 380)).into_drawing_area();
     area.fill(&WHITE)?;
     let panels: [(&str, &[Line]); 3] = [
@@ -106,7 +97,7 @@ fn panel(
     title: &str,
     points: &[Point],
     lines: &[Line],
-) -> Result<(), Box<dyn std::error::Error>> {
+) -> ChartResult {
     let mut series = Vec::new();
     for (number, (server, colors)) in SERVERS.into_iter().enumerate() {
         for ((name, value), color) in lines.iter().zip(colors) {

@@ -1,5 +1,7 @@
 //! A minimal protobuf encoder, sufficient for building Kubernetes objects.
 
+use prost::encoding::encode_varint;
+
 /// A builder for an encoded protobuf message.
 #[derive(Debug, Default)]
 pub(super) struct Message(Vec<u8>);
@@ -8,16 +10,16 @@ impl Message {
     /// Appends a string or bytes field.
     pub(super) fn text(mut self, field: u32, text: impl AsRef<[u8]>) -> Self {
         let text = text.as_ref();
-        self.varint(u64::from(field << 3 | 2));
-        self.varint(text.len() as u64);
+        encode_varint(u64::from(field << 3 | 2), &mut self.0);
+        encode_varint(text.len() as u64, &mut self.0);
         self.0.extend_from_slice(text);
         self
     }
 
     /// Appends a varint field: an integer or a boolean.
     pub(super) fn number(mut self, field: u32, number: u64) -> Self {
-        self.varint(u64::from(field << 3));
-        self.varint(number);
+        encode_varint(u64::from(field << 3), &mut self.0);
+        encode_varint(number, &mut self.0);
         self
     }
 
@@ -52,13 +54,5 @@ impl Message {
     /// Returns the encoded message.
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.0
-    }
-
-    fn varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.0.push((number & 0x7f) as u8 | 0x80);
-            number >>= 7;
-        }
-        self.0.push(number as u8);
     }
 }

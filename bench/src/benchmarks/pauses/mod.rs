@@ -16,17 +16,18 @@ mod fsyncs;
 mod puts;
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use tempfile::TempDir;
 
 use crate::benchmarks::stalls::Stalls;
-use crate::cluster::Cluster;
-use background::{BackgroundWork, ServerUnderTest};
+use crate::benchmarks::threads::concurrently;
+use crate::error::Context as _;
+use crate::server::Server;
+use background::BackgroundWork;
 use fsyncs::FsyncHistogram;
 use puts::LatencyStats;
 
@@ -72,63 +73,38 @@ fn gigabytes(text: &str) -> Result<f64, String> {
 
 /// Measures each server in turn and prints the results.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
-    let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
+    let mut flags = vec!["--quota-backend-bytes=137438953472", "--log-level=error"];
+    flags.extend(options.no_sync.then_some("--unsafe-no-fsync"));
     println!(
         "  server     background work            max put ms  puts > 20 ms  rejected      max fsync ms    \
          client lag ms    took s  machine stalls s  max excl. stalls ms"
     );
     for binary in std::iter::once(&options.server).chain(&options.beside) {
-        let directory = TempDir::new_in(&disk);
-        let directory = directory.map_err(|error| format!("{}: {error}", disk.display()))?;
-        let name = binary.file_name().unwrap_or_default().to_string_lossy();
-        let measured = measure(options, binary, &name, directory.path());
-        measured.map_err(|error| format!("{name}: {error}"))?;
+        let mut server = Server::single(binary, options.directory.as_deref(), &flags)?;
+        server.start()?;
+        measure(options, &server).context(&server.name)?;
     }
     Ok(true)
 }
 
-fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Result<(), String> {
-    let mut flags = vec!["--quota-backend-bytes=137438953472", "--log-level=error"];
-    if options.no_sync {
-        flags.push("--unsafe-no-fsync");
-    }
-    let flags: Vec<_> = flags.into_iter().map(String::from).collect();
-    let mut cluster = Cluster::new(binary, directory, 1, &flags)?;
-    cluster.start(0)?;
-    let url = cluster.client_urls().remove(0);
-    let mut server = ServerUnderTest {
-        binary,
-        directory,
-        flags: &flags,
-        address: url.trim_start_matches("http://").to_owned(),
-        cluster,
-    };
-    server.wait_until_ready()?;
-    let value_bytes = options.value_bytes as usize;
+fn measure(options: &Options, server: &Server) -> Result<(), String> {
+    let (name, address) = (&server.name, &server.address);
     let started = Instant::now();
-    server.fill(options.gigabytes, value_bytes)?;
+    background::fill(server, options.gigabytes, options.value_bytes as usize)?;
     let took = started.elapsed().as_secs_f64();
     eprintln!("{name}: loaded {} GB in {took:.1} s", options.gigabytes);
 
     for work in BackgroundWork::selected(&options.only) {
-        let address = server.address.clone();
         let is_done = AtomicBool::new(false);
-        let (result, puts, stalls) = thread::scope(|scope| {
-            let watching = scope.spawn(|| Stalls::record(&is_done));
-            let putting = scope
-                .spawn(|| puts::put_at_fixed_rate(&address, options.puts_per_second, &is_done));
+        let put = || puts::put_at_fixed_rate(address, options.puts_per_second, &is_done);
+        let observe = || concurrently(put, || Stalls::record(&is_done));
+        let ((puts, stalls), result) = concurrently(observe, || {
             thread::sleep(WARM_UP);
-            let result = run_background_work(&mut server, work);
+            let result = run_background_work(server, work);
             is_done.store(true, Ordering::Relaxed);
-            let stalls = watching.join().expect("the stall detector does not panic");
-            (
-                result,
-                putting.join().expect("the put thread does not panic"),
-                stalls,
-            )
+            result
         });
-        let ((time, fsyncs), puts) = (result?, puts?);
-        server.clean()?;
+        let ((time, fsyncs, _joiner), puts) = (result?, puts?);
         let latency = LatencyStats::during(&puts, &time, &stalls);
         println!(
             "  {name:<10} {:<22} {:>14.1} {:>13} {:>9} {:>17} {:>16.1} {:>9.1} {:>17.2} {:>20.1}",
@@ -146,19 +122,16 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
     Ok(())
 }
 
-/// Runs one kind of background work. Returns the interval in which it ran and the WAL fsyncs during
-/// that interval.
+/// Runs one kind of background work. Returns the interval in which it ran, the WAL fsyncs during
+/// that interval, and the member that the work started, if any.
 fn run_background_work(
-    server: &mut ServerUnderTest<'_>,
+    server: &Server,
     work: BackgroundWork,
-) -> Result<(Range<Instant>, FsyncHistogram), String> {
+) -> Result<(Range<Instant>, FsyncHistogram, Option<Server>), String> {
     let fsyncs = FsyncHistogram::scrape(&server.address)?;
     let started = Instant::now();
-    let result = server.run(work);
-    result.map_err(|error| format!("{}: {error}", work.name()))?;
+    let joiner = work.run(server).context(work.name())?;
     let time = started..Instant::now();
-    Ok((
-        time,
-        FsyncHistogram::scrape(&server.address)?.since(&fsyncs),
-    ))
+    let fsyncs = FsyncHistogram::scrape(&server.address)?.since(&fsyncs);
+    Ok((time, fsyncs, joiner))
 }

@@ -6,8 +6,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use rand::rngs::SmallRng;
-use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+
+use crate::conformance::random::Sampler;
 
 /// The servers' current and compacted revisions, which the generator uses to target boundary cases.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,6 +77,12 @@ const TTL_MIN: i64 = 100_000;
 /// The maximum number of concurrent watches.
 const OPEN_WATCHES_MAX: usize = 60;
 
+impl Sampler for Generator {
+    fn random(&mut self) -> &mut SmallRng {
+        &mut self.random
+    }
+}
+
 impl Generator {
     pub(super) fn new(seed: u64) -> Self {
         Self {
@@ -84,16 +91,6 @@ impl Generator {
             open_watches: Vec::new(),
             txn_deletes: false,
         }
-    }
-
-    fn chance(&mut self, percent: u32) -> bool {
-        self.random.random_ratio(percent, 100)
-    }
-
-    fn pick(&mut self, from: &[i64]) -> i64 {
-        *from
-            .choose(&mut self.random)
-            .expect("the list of choices is not empty")
     }
 
     pub(super) fn next(&mut self, revisions: Revisions) -> Operation {
@@ -124,7 +121,7 @@ impl Generator {
                 revision: self.revision(revisions),
             }),
             955..960 => Operation::Alarm(pb::AlarmRequest {
-                alarm: self.pick(&[0, 1, 2]) as i32,
+                alarm: self.pick(&[0, 1, 2]),
                 ..Default::default()
             }),
             960..985 if self.open_watches.len() < OPEN_WATCHES_MAX => {
@@ -150,11 +147,7 @@ impl Generator {
         }
         let mut key = Vec::new();
         for _ in 0..self.random.random_range(1..=3) {
-            key.extend_from_slice(
-                KEY_PARTS
-                    .choose(&mut self.random)
-                    .expect("the list of key parts is not empty"),
-            );
+            key.extend_from_slice(self.pick(&KEY_PARTS));
         }
         Bytes::from(key)
     }
@@ -267,11 +260,7 @@ impl Generator {
 
     fn delete_range(&mut self) -> pb::DeleteRangeRequest {
         // Mostly delete single keys, because frequent range deletes would keep the store empty.
-        let range_end = if self.chance(85) {
-            Bytes::new()
-        } else {
-            self.range_end()
-        };
+        let range_end = self.default_or(85, Self::range_end);
         pb::DeleteRangeRequest {
             key: self.key(),
             range_end,
@@ -324,11 +313,7 @@ impl Generator {
             result: self.random.random_range(0..4),
             target,
             key: self.key(),
-            range_end: if self.chance(20) {
-                self.range_end()
-            } else {
-                Bytes::new()
-            },
+            range_end: self.sometimes(20, Self::range_end),
             target_union: has_target.then_some(target_union),
         }
     }
@@ -386,11 +371,7 @@ impl Generator {
             _ => self.revision(revisions),
         };
         pb::WatchCreateRequest {
-            key: if self.chance(2) {
-                Bytes::new()
-            } else {
-                self.key()
-            },
+            key: self.default_or(2, Self::key),
             range_end: self.range_end(),
             start_revision,
             progress_notify: false,

@@ -8,10 +8,10 @@ mod watches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use clap::Args;
-use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests;
 
+use crate::flags::positive;
 use generate::{Generator, Operation, Revisions};
 use server::{NormalizedResponse, Server, debug_truncated};
 use watches::{SENTINEL_KEY, WatchMessage};
@@ -32,7 +32,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Number of operations between comparisons of watch events.
-    #[arg(long, default_value_t = 250)]
+    #[arg(long, default_value_t = 250, value_parser = positive::<u64>())]
     round: u64,
     /// Stop after this many differences.
     #[arg(long, default_value_t = 10)]
@@ -62,7 +62,6 @@ struct Run {
     last_historical_watch: Option<Instant>,
     /// IDs of watches that only etcd canceled, because a compaction ran before they had caught up.
     compacted_watches: BTreeSet<i64>,
-    compacted_watch_count: u64,
 }
 
 /// Runs the test. Returns `true` if the servers never differed.
@@ -81,7 +80,6 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
         response_bytes: 0,
         last_historical_watch: None,
         compacted_watches: BTreeSet::new(),
-        compacted_watch_count: 0,
     };
     let mut generator = Generator::new(options.seed);
     let started = Instant::now();
@@ -180,19 +178,16 @@ impl Run {
     /// Writes the sentinel key, waits for both watch streams to deliver it, and compares the
     /// messages of every watch.
     async fn compare_watches(&mut self, number: u64) {
-        let put = pb::PutRequest {
-            key: Bytes::from_static(SENTINEL_KEY),
-            ..Default::default()
-        };
+        let put = requests::put(SENTINEL_KEY, "");
         self.compare_operation(number, &Operation::Put(put)).await;
         let target = self.revisions.revision;
         let deadline = Instant::now() + WATCH_TIMEOUT;
         loop {
-            let (ours, etcd) = (&self.ours.watches, &self.etcd.watches);
             let has_sentinel = |server: &Server| server.watches.sentinel_revision() >= target;
             if has_sentinel(&self.ours) && has_sentinel(&self.etcd) && self.counts_agree() {
                 break;
             }
+            let (ours, etcd) = (&mut self.ours.watches, &mut self.etcd.watches);
             let should_give_up =
                 !ours.errors().is_empty() || !etcd.errors().is_empty() || Instant::now() > deadline;
             if should_give_up {
@@ -257,16 +252,13 @@ impl Run {
                 ));
             }
         }
-        for id in ours
-            .keys()
-            .filter(|id| !etcd.contains_key(id) && !self.compacted_watches.contains(id))
-            .copied()
-            .collect::<Vec<_>>()
-        {
-            self.record_difference(format!(
-                "watch {id} up to operation {number}: only Quorate sent {:?}",
-                ours[&id].first()
-            ));
+        for (id, messages) in &ours {
+            if !etcd.contains_key(id) && !self.compacted_watches.contains(id) {
+                let first = messages.first();
+                self.record_difference(format!(
+                    "watch {id} up to operation {number}: only Quorate sent {first:?}"
+                ));
+            }
         }
     }
 
@@ -281,22 +273,19 @@ impl Run {
         ours: &[WatchMessage],
         etcd: &[WatchMessage],
     ) -> bool {
-        let Some((
-            WatchMessage::Canceled {
-                compact_revision, ..
-            },
-            before,
-        )) = etcd.split_last()
-        else {
+        let Some((last, before)) = etcd.split_last() else {
             return false;
         };
-        let is_compacted = *compact_revision > 0
-            && ours.len() >= before.len()
-            && ours[..before.len()] == *before
+        let is_compacted = matches!(
+            last,
+            WatchMessage::Canceled {
+                compact_revision: 1..,
+                ..
+            }
+        ) && ours.starts_with(before)
             && ours != etcd;
         if is_compacted {
             self.compacted_watches.insert(id);
-            self.compacted_watch_count += 1;
         }
         is_compacted
     }
@@ -325,7 +314,7 @@ impl Run {
         }
         println!(
             "{} watches canceled by a compaction on etcd only",
-            self.compacted_watch_count
+            self.compacted_watches.len()
         );
         println!("{} differences", self.differences.len());
     }

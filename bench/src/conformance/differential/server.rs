@@ -37,6 +37,30 @@ pub(super) enum NormalizedResponse {
 }
 
 impl NormalizedResponse {
+    /// Clears every field of the top-level header except the revision.
+    fn with_normalized_header(mut self) -> Self {
+        let header = match &mut self {
+            Self::Range(response) => &mut response.header,
+            Self::Put(response) => &mut response.header,
+            Self::DeleteRange(response) => &mut response.header,
+            Self::Txn(response) => &mut response.header,
+            Self::Compact(response) => &mut response.header,
+            Self::LeaseGrant(response) => &mut response.header,
+            Self::LeaseRevoke(response) => &mut response.header,
+            Self::LeaseKeepAlive(response) => &mut response.header,
+            Self::LeaseTimeToLive(response) => &mut response.header,
+            Self::LeaseLeases(response) => &mut response.header,
+            Self::HashKv(response) => &mut response.header,
+            Self::Alarm(response) => &mut response.header,
+            Self::Watch | Self::Refused(..) => &mut None,
+        };
+        *header = header.as_ref().map(|header| pb::ResponseHeader {
+            revision: header.revision,
+            ..Default::default()
+        });
+        self
+    }
+
     /// Returns the header revision of a KV or lease revoke response.
     pub(super) fn revision(&self) -> Option<i64> {
         let header = match self {
@@ -82,117 +106,75 @@ impl Server {
     }
 
     pub(super) async fn execute(&mut self, operation: &Operation) -> NormalizedResponse {
-        self.try_execute(operation).await.unwrap_or_else(|status| {
-            NormalizedResponse::Refused(status.code(), status.message().to_string())
-        })
+        match self.try_execute(operation).await {
+            Ok(response) => response.with_normalized_header(),
+            Err(status) => NormalizedResponse::Refused(status.code(), status.message().into()),
+        }
     }
 
     async fn try_execute(&mut self, operation: &Operation) -> Result<NormalizedResponse, Status> {
+        use NormalizedResponse as Response;
+        let Self {
+            kv,
+            lease,
+            maintenance,
+            watches,
+            ..
+        } = self;
         Ok(match operation.clone() {
             Operation::Range(request) => {
-                let mut response = self.kv.range(request.clone()).await?.into_inner();
-                normalize_header(&mut response.header);
+                let mut response = kv.range(request.clone()).await?.into_inner();
                 normalize_range(&request, &mut response);
-                NormalizedResponse::Range(response)
+                Response::Range(response)
             }
-            Operation::Put(request) => {
-                let mut response = self.kv.put(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::Put(response)
-            }
-            Operation::DeleteRange(request) => {
-                let mut response = self.kv.delete_range(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::DeleteRange(response)
+            Operation::Put(it) => Response::Put(kv.put(it).await?.into_inner()),
+            Operation::DeleteRange(it) => {
+                Response::DeleteRange(kv.delete_range(it).await?.into_inner())
             }
             Operation::Txn(request) => {
-                let mut response = self.kv.txn(request.clone()).await?.into_inner();
-                normalize_header(&mut response.header);
+                let mut response = kv.txn(request.clone()).await?.into_inner();
                 normalize_txn(&request, &mut response);
-                NormalizedResponse::Txn(response)
+                Response::Txn(response)
             }
-            Operation::Compact(request) => {
-                let mut response = self.kv.compact(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::Compact(response)
+            Operation::Compact(it) => Response::Compact(kv.compact(it).await?.into_inner()),
+            Operation::HashKv(it) => Response::HashKv(maintenance.hash_kv(it).await?.into_inner()),
+            Operation::Alarm(it) => Response::Alarm(maintenance.alarm(it).await?.into_inner()),
+            Operation::LeaseGrant(it) => {
+                Response::LeaseGrant(lease.lease_grant(it).await?.into_inner())
             }
-            Operation::HashKv(request) => {
-                let mut response = self.maintenance.hash_kv(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::HashKv(response)
-            }
-            Operation::Alarm(request) => {
-                let mut response = self.maintenance.alarm(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::Alarm(response)
-            }
-            Operation::WatchCreate(request) => {
-                self.watches.create(request).await;
-                NormalizedResponse::Watch
-            }
-            Operation::WatchCancel(id) => {
-                self.watches.cancel(id).await;
-                NormalizedResponse::Watch
-            }
-            lease => self.execute_lease(lease).await?,
-        })
-    }
-
-    async fn execute_lease(&mut self, operation: Operation) -> Result<NormalizedResponse, Status> {
-        Ok(match operation {
-            Operation::LeaseGrant(request) => {
-                let mut response = self.lease.lease_grant(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::LeaseGrant(response)
-            }
-            Operation::LeaseRevoke(request) => {
-                let mut response = self.lease.lease_revoke(request).await?.into_inner();
-                normalize_header(&mut response.header);
-                NormalizedResponse::LeaseRevoke(response)
+            Operation::LeaseRevoke(it) => {
+                Response::LeaseRevoke(lease.lease_revoke(it).await?.into_inner())
             }
             Operation::LeaseKeepAlive(request) => {
-                let requests = tokio_stream::once(request);
-                let mut stream = self.lease.lease_keep_alive(requests).await?.into_inner();
-                let mut response = stream
-                    .message()
-                    .await?
-                    .ok_or_else(|| Status::unknown("the stream ended"))?;
-                normalize_header(&mut response.header);
-                NormalizedResponse::LeaseKeepAlive(response)
+                let stream = lease.lease_keep_alive(tokio_stream::once(request)).await?;
+                let response = stream.into_inner().message().await?;
+                Response::LeaseKeepAlive(response.ok_or(Status::unknown("the stream ended"))?)
             }
             Operation::LeaseTimeToLive(request) => {
-                let mut response = self.lease.lease_time_to_live(request).await?.into_inner();
-                normalize_header(&mut response.header);
+                let mut response = lease.lease_time_to_live(request).await?.into_inner();
                 // The remaining TTL depends on timing, so compare only whether the lease is alive.
                 // No lease expires during a run.
-                response.ttl = if response.ttl > 0 { 1 } else { response.ttl };
+                response.ttl = response.ttl.min(1);
                 response.keys.sort_unstable();
-                NormalizedResponse::LeaseTimeToLive(response)
+                Response::LeaseTimeToLive(response)
             }
             Operation::LeaseLeases => {
-                let mut response = self
-                    .lease
-                    .lease_leases(pb::LeaseLeasesRequest {})
-                    .await?
-                    .into_inner();
-                normalize_header(&mut response.header);
+                let request = pb::LeaseLeasesRequest {};
+                let mut response = lease.lease_leases(request).await?.into_inner();
                 // Servers sort leases by expiry, which differs because keep-alives arrive at
                 // slightly different times.
                 response.leases.sort_unstable_by_key(|lease| lease.id);
-                NormalizedResponse::LeaseLeases(response)
+                Response::LeaseLeases(response)
             }
-            other => unreachable!("{} is not a lease operation", other.name()),
+            Operation::WatchCreate(request) => {
+                watches.create(request).await;
+                Response::Watch
+            }
+            Operation::WatchCancel(id) => {
+                watches.cancel(id).await;
+                Response::Watch
+            }
         })
-    }
-}
-
-/// Clears every header field except the revision.
-pub(super) fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
-    if let Some(header) = header {
-        *header = pb::ResponseHeader {
-            revision: header.revision,
-            ..Default::default()
-        };
     }
 }
 

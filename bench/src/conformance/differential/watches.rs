@@ -5,22 +5,21 @@
 //! watch allows fragments.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::mem::take;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 /// The ID of the watch on [`SENTINEL_KEY`], whose events show how far the stream has progressed.
 const SENTINEL_WATCH_ID: i64 = 1 << 40;
 /// A key that the generator never produces. It is written before each comparison of watch events.
-pub(super) const SENTINEL_KEY: &[u8] = b"~sentinel";
+pub(super) const SENTINEL_KEY: &str = "~sentinel";
 
 /// A notification that a watch received.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,72 +52,53 @@ struct StreamLog {
 /// A watch stream to one server, and the log of its responses.
 pub(super) struct Watches {
     requests: mpsc::Sender<pb::WatchRequest>,
-    log: Arc<Mutex<StreamLog>>,
-    updated: Arc<Notify>,
+    log: watch::Sender<StreamLog>,
+    /// Tracks the changes to `log` that [`Watches::changed`] has already reported.
+    seen: watch::Receiver<StreamLog>,
 }
 
 impl Watches {
     pub(super) async fn open(mut client: WatchClient<Channel>) -> Result<Self, tonic::Status> {
         let (requests, receiver) = mpsc::channel(1024);
-        let log = Arc::new(Mutex::new(StreamLog::default()));
-        let updated = Arc::new(Notify::new());
+        let (log, seen) = watch::channel(StreamLog::default());
         let watches = Self {
             requests,
-            log: Arc::clone(&log),
-            updated: Arc::clone(&updated),
+            log: log.clone(),
+            seen,
         };
         let sentinel = pb::WatchCreateRequest {
-            key: Bytes::from_static(SENTINEL_KEY),
+            key: SENTINEL_KEY.into(),
             watch_id: SENTINEL_WATCH_ID,
             ..Default::default()
         };
         watches.send(RequestUnion::CreateRequest(sentinel)).await;
-        let mut stream = client
-            .watch(ReceiverStream::new(receiver))
-            .await?
-            .into_inner();
+        let response = client.watch(ReceiverStream::new(receiver)).await?;
+        let mut stream = response.into_inner();
         tokio::spawn(async move {
-            loop {
-                let ended = match stream.message().await {
-                    Ok(Some(response)) => {
-                        log.lock()
-                            .expect("the lock is not poisoned")
-                            .on_response(response);
-                        None
-                    }
-                    Ok(None) => Some("the stream ended".to_string()),
-                    Err(status) => Some(status.to_string()),
-                };
-                let is_done = ended.is_some();
-                log.lock().expect("the lock is not poisoned").close_reason = ended;
-                updated.notify_waiters();
-                updated.notify_one();
-                if is_done {
-                    break;
+            let reason = loop {
+                match stream.message().await {
+                    Ok(Some(response)) => log.send_modify(|log| log.on_response(response)),
+                    Ok(None) => break "the stream ended".to_string(),
+                    Err(status) => break status.to_string(),
                 }
-            }
+            };
+            log.send_modify(|log| log.close_reason = Some(reason));
         });
         Ok(watches)
     }
 
     async fn send(&self, request: RequestUnion) {
+        let request_union = Some(request);
         // Ignore send errors, because the reader task records that the stream has closed.
-        let _ = self
-            .requests
-            .send(pb::WatchRequest {
-                request_union: Some(request),
-            })
-            .await;
+        let _ = self.requests.send(pb::WatchRequest { request_union }).await;
     }
 
     /// Creates a watch and waits for the response, so that later writes follow the creation on both
     /// servers.
     pub(super) async fn create(&self, request: pb::WatchCreateRequest) {
-        let acks = {
-            let mut log = self.log.lock().expect("the lock is not poisoned");
-            log.fragments.insert(request.watch_id, request.fragment);
-            log.acks
-        };
+        let acks = self.log.borrow().acks;
+        self.log
+            .send_modify(|log| _ = log.fragments.insert(request.watch_id, request.fragment));
         self.send(RequestUnion::CreateRequest(request)).await;
         self.wait_for_ack(acks).await;
     }
@@ -126,14 +106,12 @@ impl Watches {
     /// Cancels a watch and waits for the response. An unknown ID gets no response, so it is not
     /// awaited.
     pub(super) async fn cancel(&self, watch_id: i64) {
-        let (acks, is_open) = {
-            let mut log = self.log.lock().expect("the lock is not poisoned");
-            (log.acks, log.open_ids.remove(&watch_id))
-        };
-        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
-            watch_id,
-        }))
-        .await;
+        let acks = self.log.borrow().acks;
+        let is_open = self
+            .log
+            .send_if_modified(|log| log.open_ids.remove(&watch_id));
+        let cancel = pb::WatchCancelRequest { watch_id };
+        self.send(RequestUnion::CancelRequest(cancel)).await;
         if is_open {
             self.wait_for_ack(acks).await;
         }
@@ -142,62 +120,39 @@ impl Watches {
     /// Waits up to five seconds for the acknowledgment count to exceed `before`. A missing
     /// acknowledgment surfaces in the next comparison.
     async fn wait_for_ack(&self, before: u64) {
-        let wait = async {
-            loop {
-                let updated = self.updated.notified();
-                let is_acked = {
-                    let log = self.log.lock().expect("the lock is not poisoned");
-                    log.acks > before || log.close_reason.is_some()
-                };
-                if is_acked {
-                    return;
-                }
-                updated.await;
-            }
-        };
+        let mut log = self.log.subscribe();
+        let wait = log.wait_for(|log| log.acks > before || log.close_reason.is_some());
         let _ = tokio::time::timeout(Duration::from_secs(5), wait).await;
     }
 
     /// Returns the number of recorded messages per watch ID. Rejected creates are counted under ID
     /// -1.
     pub(super) fn counts(&self) -> BTreeMap<i64, usize> {
-        let log = self.log.lock().expect("the lock is not poisoned");
-        let mut counts: BTreeMap<_, _> = log
-            .messages
-            .iter()
-            .map(|(id, messages)| (*id, messages.len()))
-            .collect();
-        counts.insert(-1, log.rejected.len());
-        counts
+        let log = self.log.borrow();
+        let counts = log.messages.iter().map(|(id, it)| (*id, it.len()));
+        counts.chain([(-1, log.rejected.len())]).collect()
     }
 
     pub(super) fn sentinel_revision(&self) -> i64 {
-        self.log
-            .lock()
-            .expect("the lock is not poisoned")
-            .sentinel_revision
+        self.log.borrow().sentinel_revision
     }
 
     pub(super) fn errors(&self) -> Vec<String> {
-        let log = self.log.lock().expect("the lock is not poisoned");
-        log.violations
-            .iter()
-            .cloned()
-            .chain(log.close_reason.clone())
-            .collect()
+        let log = self.log.borrow();
+        let errors = log.violations.iter().chain(&log.close_reason);
+        errors.cloned().collect()
     }
 
-    pub(super) async fn changed(&self) {
-        self.updated.notified().await;
+    pub(super) async fn changed(&mut self) {
+        let _ = self.seen.changed().await;
     }
 
     /// Removes and returns the recorded messages per watch ID, and the reasons of rejected creates.
     pub(super) fn take(&self) -> (BTreeMap<i64, Vec<WatchMessage>>, Vec<String>) {
-        let mut log = self.log.lock().expect("the lock is not poisoned");
-        (
-            std::mem::take(&mut log.messages),
-            std::mem::take(&mut log.rejected),
-        )
+        let mut taken = Default::default();
+        self.log
+            .send_modify(|log| taken = (take(&mut log.messages), take(&mut log.rejected)));
+        taken
     }
 }
 
@@ -238,12 +193,8 @@ impl StreamLog {
         if response.created {
             self.last_revision.insert(id, 0);
         }
-        let revisions: Vec<_> = response
-            .events
-            .iter()
-            .filter_map(|event| event.kv.as_ref())
-            .map(|kv| kv.mod_revision)
-            .collect();
+        let kvs = response.events.iter().flat_map(|event| &event.kv);
+        let revisions: Vec<_> = kvs.map(|kv| kv.mod_revision).collect();
         let (Some(first), Some(last)) = (revisions.first(), revisions.last()) else {
             return;
         };

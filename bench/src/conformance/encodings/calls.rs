@@ -4,14 +4,15 @@
 use std::fmt;
 
 use bytes::Bytes;
-use prost::Message as _;
+use prost::Message;
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rand::seq::IndexedRandom;
+
+use crate::conformance::random::Sampler;
 
 /// Placeholder for the ID of the most recently added member. Each server chooses its own ID, which
 /// is substituted before sending.
@@ -153,39 +154,42 @@ const TTL: i64 = 100_000;
 /// the depth.
 const DEPTHS: [usize; 9] = [2, 3, 20, 33, 49, 60, 99, 127, 130];
 
-/// Generates random requests as (method name, encoded message).
+/// A method name and an encoded request.
+pub(super) type Encoded = (&'static str, Vec<u8>);
+
+pub(super) fn encoded(method: &'static str, request: impl Message) -> Encoded {
+    (method, request.encode_to_vec())
+}
+
+/// Generates random requests.
 pub(super) struct CallGenerator<'a> {
     pub(super) random: &'a mut SmallRng,
 }
 
+impl Sampler for CallGenerator<'_> {
+    fn random(&mut self) -> &mut SmallRng {
+        self.random
+    }
+}
+
 impl CallGenerator<'_> {
-    pub(super) fn next(&mut self) -> (&'static str, Vec<u8>) {
+    pub(super) fn next(&mut self) -> Encoded {
         match self.random.random_range(0..1000) {
-            0..240 => ("KV/Put", self.put().encode_to_vec()),
-            240..340 => ("KV/Range", self.range().encode_to_vec()),
-            340..420 => ("KV/DeleteRange", self.delete_range().encode_to_vec()),
-            420..630 => ("KV/Txn", self.txn(0).encode_to_vec()),
-            630..640 => ("KV/RangeStream", self.range().encode_to_vec()),
+            0..240 => encoded("KV/Put", self.put()),
+            240..340 => encoded("KV/Range", self.range()),
+            340..420 => encoded("KV/DeleteRange", self.delete_range()),
+            420..630 => encoded("KV/Txn", self.txn(0)),
+            630..640 => encoded("KV/RangeStream", self.range()),
             640..645 => {
                 let revision = self.pick(&[0, 1, -1, i64::MAX]);
                 let physical = self.chance(50);
                 let compact = pb::CompactionRequest { revision, physical };
-                ("KV/Compact", compact.encode_to_vec())
+                encoded("KV/Compact", compact)
             }
             645..850 => self.auth(),
             850..880 => self.cluster(),
             _ => self.lease_call(),
         }
-    }
-
-    fn chance(&mut self, percent: u32) -> bool {
-        self.random.random_ratio(percent, 100)
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        *from
-            .choose(self.random)
-            .expect("the list of choices is not empty")
     }
 
     fn key(&mut self) -> Bytes {
@@ -197,11 +201,7 @@ impl CallGenerator<'_> {
     }
 
     fn range_end(&mut self) -> Bytes {
-        if self.chance(60) {
-            Bytes::new()
-        } else {
-            self.key()
-        }
+        self.default_or(60, Self::key)
     }
 
     fn value(&mut self) -> Bytes {
@@ -323,7 +323,7 @@ impl CallGenerator<'_> {
         operations.collect()
     }
 
-    fn lease_call(&mut self) -> (&'static str, Vec<u8>) {
+    fn lease_call(&mut self) -> Encoded {
         let id = self.lease();
         match self.random.random_range(0..10) {
             0..4 => {
@@ -337,23 +337,14 @@ impl CallGenerator<'_> {
                     i64::MAX,
                 ]);
                 let id = if self.chance(5) { 0 } else { id };
-                (
-                    "Lease/LeaseGrant",
-                    pb::LeaseGrantRequest { ttl, id }.encode_to_vec(),
-                )
+                encoded("Lease/LeaseGrant", pb::LeaseGrantRequest { ttl, id })
             }
-            4..6 => (
-                "Lease/LeaseRevoke",
-                pb::LeaseRevokeRequest { id }.encode_to_vec(),
-            ),
-            6 => (
-                "Lease/LeaseKeepAlive",
-                pb::LeaseKeepAliveRequest { id }.encode_to_vec(),
-            ),
+            4..6 => encoded("Lease/LeaseRevoke", pb::LeaseRevokeRequest { id }),
+            6 => encoded("Lease/LeaseKeepAlive", pb::LeaseKeepAliveRequest { id }),
             7..9 => {
                 let keys = self.chance(50);
                 let request = pb::LeaseTimeToLiveRequest { id, keys };
-                ("Lease/LeaseTimeToLive", request.encode_to_vec())
+                encoded("Lease/LeaseTimeToLive", request)
             }
             _ => ("Lease/LeaseLeases", Vec::new()),
         }
@@ -407,7 +398,7 @@ impl CallGenerator<'_> {
         }
     }
 
-    fn auth(&mut self) -> (&'static str, Vec<u8>) {
+    fn auth(&mut self) -> Encoded {
         let (name, role) = (self.user_name(), self.name());
         match self.random.random_range(0..40) {
             0..8 => {
@@ -421,12 +412,9 @@ impl CallGenerator<'_> {
                     options,
                     hashed_password,
                 };
-                ("Auth/UserAdd", add.encode_to_vec())
+                encoded("Auth/UserAdd", add)
             }
-            8..11 => (
-                "Auth/UserDelete",
-                pb::AuthUserDeleteRequest { name }.encode_to_vec(),
-            ),
+            8..11 => encoded("Auth/UserDelete", pb::AuthUserDeleteRequest { name }),
             11..16 => {
                 let password = self.pick(&["", "", "", "p"]).to_owned();
                 let hashed_password = self.hashed_password();
@@ -435,32 +423,22 @@ impl CallGenerator<'_> {
                     password,
                     hashed_password,
                 };
-                ("Auth/UserChangePassword", change.encode_to_vec())
+                encoded("Auth/UserChangePassword", change)
             }
             16..20 => {
                 let grant = pb::AuthUserGrantRoleRequest { user: name, role };
-                ("Auth/UserGrantRole", grant.encode_to_vec())
+                encoded("Auth/UserGrantRole", grant)
             }
             20..22 => {
                 let revoke = pb::AuthUserRevokeRoleRequest { name, role };
-                ("Auth/UserRevokeRole", revoke.encode_to_vec())
+                encoded("Auth/UserRevokeRole", revoke)
             }
-            22..25 => (
-                "Auth/RoleAdd",
-                pb::AuthRoleAddRequest { name: role }.encode_to_vec(),
-            ),
-            25..27 => (
-                "Auth/RoleDelete",
-                pb::AuthRoleDeleteRequest { role }.encode_to_vec(),
-            ),
+            22..25 => encoded("Auth/RoleAdd", pb::AuthRoleAddRequest { name: role }),
+            25..27 => encoded("Auth/RoleDelete", pb::AuthRoleDeleteRequest { role }),
             27..32 => {
-                let perm = if self.chance(95) {
-                    Some(self.permission())
-                } else {
-                    None
-                };
+                let perm = self.chance(95).then(|| self.permission());
                 let grant = pb::AuthRoleGrantPermissionRequest { name: role, perm };
-                ("Auth/RoleGrantPermission", grant.encode_to_vec())
+                encoded("Auth/RoleGrantPermission", grant)
             }
             32..34 => {
                 let (key, range_end) = (self.key(), self.range_end());
@@ -469,21 +447,15 @@ impl CallGenerator<'_> {
                     key,
                     range_end,
                 };
-                ("Auth/RoleRevokePermission", revoke.encode_to_vec())
+                encoded("Auth/RoleRevokePermission", revoke)
             }
-            34 => (
-                "Auth/UserGet",
-                pb::AuthUserGetRequest { name }.encode_to_vec(),
-            ),
-            35 => (
-                "Auth/RoleGet",
-                pb::AuthRoleGetRequest { role }.encode_to_vec(),
-            ),
+            34 => encoded("Auth/UserGet", pb::AuthUserGetRequest { name }),
+            35 => encoded("Auth/RoleGet", pb::AuthRoleGetRequest { role }),
             36 => {
                 let password = "p".to_owned();
-                (
+                encoded(
                     "Auth/Authenticate",
-                    pb::AuthenticateRequest { name, password }.encode_to_vec(),
+                    pb::AuthenticateRequest { name, password },
                 )
             }
             37 => (
@@ -495,7 +467,7 @@ impl CallGenerator<'_> {
         }
     }
 
-    fn cluster(&mut self) -> (&'static str, Vec<u8>) {
+    fn cluster(&mut self) -> Encoded {
         let count = self.pick(&[1, 1, 1, 1, 1, 1, 2, 0]);
         let peer_urls: Vec<_> = (0..count).map(|_| self.pick(&URLS).to_owned()).collect();
         let id = if self.chance(90) {
@@ -510,20 +482,14 @@ impl CallGenerator<'_> {
                     peer_urls,
                     is_learner,
                 };
-                ("Cluster/MemberAdd", add.encode_to_vec())
+                encoded("Cluster/MemberAdd", add)
             }
             8..13 => {
                 let update = pb::MemberUpdateRequest { id, peer_urls };
-                ("Cluster/MemberUpdate", update.encode_to_vec())
+                encoded("Cluster/MemberUpdate", update)
             }
-            13..17 => (
-                "Cluster/MemberRemove",
-                pb::MemberRemoveRequest { id }.encode_to_vec(),
-            ),
-            17..19 => (
-                "Cluster/MemberPromote",
-                pb::MemberPromoteRequest { id }.encode_to_vec(),
-            ),
+            13..17 => encoded("Cluster/MemberRemove", pb::MemberRemoveRequest { id }),
+            17..19 => encoded("Cluster/MemberPromote", pb::MemberPromoteRequest { id }),
             _ => ("Cluster/MemberList", Vec::new()),
         }
     }

@@ -24,12 +24,12 @@ const TXN_OPERATIONS_MAX: usize = 128;
 /// Asserts that a request decodes unchanged from a Raft entry, both as Quorate encodes it and as
 /// etcd does, which preserves unknown fields. Returns `false` if the API rejects the request.
 ///
-/// `number` is the request's field number in `InternalRaftRequest`, and `fill` sets that field.
+/// `number` is the request's field number in `InternalRaftRequest`, and `field` selects that field.
 fn check_round_trip<M: Fields>(
     call: &Call,
     number: u32,
+    field: impl FnOnce(&mut pb::InternalRaftRequest) -> &mut Option<M>,
     is_valid: impl FnOnce(&M) -> bool,
-    fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
 ) -> bool {
     let Ok(request) = decode::<M>(call.message.clone()) else {
         return false;
@@ -41,7 +41,7 @@ fn check_round_trip<M: Fields>(
         header: Some(pb::RequestHeader::default()),
         ..Default::default()
     };
-    fill(&mut internal, request);
+    *field(&mut internal) = Some(request);
     let entry = Bytes::from(encode_entry(internal.clone()));
     if entry::check(&entry).is_err() {
         return false;
@@ -61,87 +61,30 @@ fn check_round_trip<M: Fields>(
 }
 
 fn check_call_round_trip(call: &Call) -> bool {
+    /// Checks `call` as a field of `InternalRaftRequest`, with an optional validity check.
+    macro_rules! field {
+        ($number:literal, $field:ident) => {
+            field!($number, $field, |_| true)
+        };
+        ($number:literal, $field:ident, $is_valid:expr) => {
+            check_round_trip(call, $number, |entry| &mut entry.$field, $is_valid)
+        };
+    }
     match call.method.as_str() {
-        "KV/Put" => check_round_trip(
-            call,
-            4,
-            |put| check_put(put).is_ok(),
-            |entry, put| entry.put = Some(put),
-        ),
-        "KV/DeleteRange" => {
-            let is_valid = |delete: &pb::DeleteRangeRequest| check_delete_range(delete).is_ok();
-            check_round_trip(call, 5, is_valid, |entry, delete| {
-                entry.delete_range = Some(delete)
-            })
-        }
-        "KV/Txn" => {
-            let is_valid = |txn: &pb::TxnRequest| check_txn(txn, TXN_OPERATIONS_MAX).is_ok();
-            check_round_trip(call, 6, is_valid, |entry, txn| entry.txn = Some(txn))
-        }
-        "Lease/LeaseGrant" => check_round_trip(
-            call,
-            8,
-            |_| true,
-            |entry, grant| entry.lease_grant = Some(grant),
-        ),
-        "Lease/LeaseRevoke" => check_round_trip(
-            call,
-            9,
-            |_| true,
-            |entry, revoke| entry.lease_revoke = Some(revoke),
-        ),
-        "Auth/UserAdd" => {
-            // Skip requests with a plaintext password, because the API replaces it with a hash.
-            let fill = |entry: &mut pb::InternalRaftRequest, add| entry.auth_user_add = Some(add);
-            check_round_trip(
-                call,
-                1100,
-                |add: &pb::AuthUserAddRequest| add.password.is_empty(),
-                fill,
-            )
-        }
-        "Auth/UserDelete" => check_round_trip(
-            call,
-            1101,
-            |_| true,
-            |entry, request| entry.auth_user_delete = Some(request),
-        ),
-        "Auth/UserGrantRole" => check_round_trip(
-            call,
-            1104,
-            |_| true,
-            |entry, request| entry.auth_user_grant_role = Some(request),
-        ),
-        "Auth/UserRevokeRole" => check_round_trip(
-            call,
-            1105,
-            |_| true,
-            |entry, request| entry.auth_user_revoke_role = Some(request),
-        ),
-        "Auth/RoleAdd" => check_round_trip(
-            call,
-            1200,
-            |_| true,
-            |entry, request| entry.auth_role_add = Some(request),
-        ),
-        "Auth/RoleDelete" => check_round_trip(
-            call,
-            1201,
-            |_| true,
-            |entry, request| entry.auth_role_delete = Some(request),
-        ),
-        "Auth/RoleGrantPermission" => check_round_trip(
-            call,
-            1203,
-            |_| true,
-            |entry, request| entry.auth_role_grant_permission = Some(request),
-        ),
-        "Auth/RoleRevokePermission" => check_round_trip(
-            call,
-            1204,
-            |_| true,
-            |entry, request| entry.auth_role_revoke_permission = Some(request),
-        ),
+        "KV/Put" => field!(4, put, |it| check_put(it).is_ok()),
+        "KV/DeleteRange" => field!(5, delete_range, |it| check_delete_range(it).is_ok()),
+        "KV/Txn" => field!(6, txn, |it| check_txn(it, TXN_OPERATIONS_MAX).is_ok()),
+        "Lease/LeaseGrant" => field!(8, lease_grant),
+        "Lease/LeaseRevoke" => field!(9, lease_revoke),
+        // Skip requests with a plaintext password, because the API replaces it with a hash.
+        "Auth/UserAdd" => field!(1100, auth_user_add, |it| it.password.is_empty()),
+        "Auth/UserDelete" => field!(1101, auth_user_delete),
+        "Auth/UserGrantRole" => field!(1104, auth_user_grant_role),
+        "Auth/UserRevokeRole" => field!(1105, auth_user_revoke_role),
+        "Auth/RoleAdd" => field!(1200, auth_role_add),
+        "Auth/RoleDelete" => field!(1201, auth_role_delete),
+        "Auth/RoleGrantPermission" => field!(1203, auth_role_grant_permission),
+        "Auth/RoleRevokePermission" => field!(1204, auth_role_revoke_permission),
         _ => false,
     }
 }

@@ -7,23 +7,20 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use prost::Message as _;
-use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
 use super::calls::{Call, MEMBER_ID_PLACEHOLDER};
 use super::client::{Client, is_transport_error};
 use super::known_differences::{self, Outcome};
-use super::pair::substitute_member_id;
+use super::pair::{added_member_id, substitute_member_id};
 use super::schema::Method;
 use super::{Difference, Harness, Stats, state};
-use crate::faults::client_pool::ClientPool;
 use crate::fleet::Fleet;
-use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
+use quorate_testkit::retry::until;
 
 /// The timeout for all members to converge on the same data.
-const AGREEMENT: Duration = Duration::from_secs(10);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A harness that runs one cluster of both server types.
 pub(super) struct MixedCluster<'a> {
@@ -71,12 +68,7 @@ impl<'a> MixedCluster<'a> {
             return Ok(running);
         }
         let directory = TempDir::new_in(self.directory).map_err(|error| error.to_string())?;
-        let mut fleet = Fleet::new(
-            directory.path(),
-            None,
-            ClientPool::new(0, Duration::ZERO, 0),
-        );
-        fleet.bootstrap(&self.servers).await?;
+        let fleet = Fleet::bootstrap(directory.path(), None, &self.servers).await?;
         let clients: Result<_, _> = fleet.urls().iter().map(|url| Client::new(url)).collect();
         let mut running = Running {
             names: fleet.names(),
@@ -159,27 +151,19 @@ impl Running {
         methods: &BTreeMap<String, Method>,
     ) -> Result<Option<[String; 2]>, String> {
         let mut last = None;
-        let agreed = until("agreement", async || {
+        let agreed = until("waiting for the members to converge", async || {
             let mut states = Vec::new();
             for client in &mut self.clients {
                 states.push(state::dump(client, methods, 0).await?);
             }
-            last = states
-                .iter()
-                .enumerate()
-                .skip(1)
-                .find_map(|(index, lines)| {
-                    let (first, other) = state::first_difference(&states[0], lines)?;
-                    let named = |index: usize, line: &str| format!("{}: {line}", self.names[index]);
-                    Some([named(0, first), named(index, other)])
-                });
-            if last.is_some() {
-                Err(String::new())
-            } else {
-                Ok(())
-            }
+            let named = |index: usize, line: &str| format!("{}: {line}", self.names[index]);
+            last = (1..states.len()).find_map(|index| {
+                let (first, other) = state::first_difference(&states[0], &states[index])?;
+                Some([named(0, first), named(index, other)])
+            });
+            last.is_none().then_some(()).ok_or_else(String::new)
         });
-        match tokio::time::timeout(AGREEMENT, agreed).await {
+        match tokio::time::timeout(CONVERGENCE_TIMEOUT, agreed).await {
             Ok(Ok(())) => Ok(None),
             _ if last.is_some() => Ok(last),
             _ => Err("a member is not responding".to_owned()),
@@ -202,10 +186,7 @@ impl Harness for MixedCluster<'_> {
                 *self.stats.rejections.entry(message).or_default() += 1;
             }
             if is_transport_error(&response) {
-                let exit = until("waiting for a member to exit", async || {
-                    running.fleet.exited_member().ok_or_else(String::new)
-                });
-                let _ = tokio::time::timeout(Duration::from_secs(2), exit).await;
+                running.fleet.wait_for_crash().await;
             }
             if let Some((exited, output)) = running.fleet.exited_member() {
                 drop(running);
@@ -213,10 +194,7 @@ impl Harness for MixedCluster<'_> {
             }
             if let (Ok(messages), "Cluster/MemberAdd") = (&response, call.method.as_str()) {
                 let added = messages.first().cloned().unwrap_or_default();
-                let added = pb::MemberAddResponse::decode(added).unwrap_or_default();
-                running.added_member_id = added
-                    .member
-                    .map_or(MEMBER_ID_PLACEHOLDER, |member| member.id);
+                running.added_member_id = added_member_id(added);
             }
         }
         let divergence = running.wait_for_convergence(self.methods).await;

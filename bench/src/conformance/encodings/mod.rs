@@ -28,6 +28,7 @@ use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::flags::positive;
 use calls::{Call, CallGenerator};
 use mixed::MixedCluster;
 use mutations::Mutator;
@@ -59,7 +60,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Number of requests per round. After each round, the servers' data is compared and cleared.
-    #[arg(long, default_value_t = 250)]
+    #[arg(long, default_value_t = 250, value_parser = positive::<u64>())]
     round: u64,
     /// Stop after this many differences.
     #[arg(long, default_value_t = 10)]

@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedMutRandom, IndexedRandom, SliceRandom};
 
 use super::wire::{Field, Value, encode, parse, put_varint};
+use crate::conformance::random::Sampler;
 
 /// The percentage of messages that are not mutated.
 const UNCHANGED_PERCENT: u32 = 15;
@@ -50,6 +51,12 @@ pub(super) struct Mutator<'a> {
     pub(super) random: &'a mut SmallRng,
 }
 
+impl Sampler for Mutator<'_> {
+    fn random(&mut self) -> &mut SmallRng {
+        self.random
+    }
+}
+
 impl Mutator<'_> {
     /// Returns the message with a few random mutations, or occasionally unchanged or corrupted.
     pub(super) fn apply(&mut self, bytes: Vec<u8>, descriptor: &MessageDescriptor) -> Vec<u8> {
@@ -67,16 +74,6 @@ impl Mutator<'_> {
         } else {
             bytes
         }
-    }
-
-    fn chance(&mut self, percent: u32) -> bool {
-        self.random.random_ratio(percent, 100)
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        *from
-            .choose(self.random)
-            .expect("the list of choices is not empty")
     }
 
     /// Descends to a random nesting depth and applies one mutation there.

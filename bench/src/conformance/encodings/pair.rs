@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -16,9 +15,7 @@ use super::known_differences::{self, Outcome};
 use super::schema::{Method, normalize};
 use super::wire::{Field, Value, encode, parse};
 use super::{Difference, Harness, Stats, state};
-use crate::faults::client_pool::ClientPool;
 use crate::fleet::Fleet;
-use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
 /// A lease with a shorter TTL, in seconds, is revoked immediately, so results never depend on
@@ -187,12 +184,7 @@ async fn begin_round(servers: &mut [RunningServer; 2], with_auth: bool) -> Resul
 impl RunningServer {
     async fn start(directory: &Path, server: &Server) -> Result<Self, String> {
         let directory = TempDir::new_in(directory).map_err(|error| error.to_string())?;
-        let mut fleet = Fleet::new(
-            directory.path(),
-            None,
-            ClientPool::new(0, Duration::ZERO, 0),
-        );
-        fleet.bootstrap(std::slice::from_ref(server)).await?;
+        let fleet = Fleet::bootstrap(directory.path(), None, std::slice::from_ref(server)).await?;
         let client = Client::new(&fleet.urls()[0])?;
         Ok(Self {
             fleet,
@@ -206,16 +198,10 @@ impl RunningServer {
     async fn call(&mut self, call: &Call, method: &Method) -> Outcome {
         let message = substitute_member_id(call, self.added_member_id);
         let result = self.client.call_as(call.user, &call.method, message).await;
-        if is_transport_error(&result) {
-            // A crashing server closes its connections before it exits, so wait briefly for the
-            // exit.
-            let exit = until("waiting for a member to exit", async || {
-                self.fleet.exited_member().ok_or_else(String::new)
-            });
-            let exit = tokio::time::timeout(Duration::from_secs(2), exit).await;
-            if let Ok(Ok((_, output))) = exit {
-                return Outcome::Exited(output);
-            }
+        if is_transport_error(&result)
+            && let Some((_, output)) = self.fleet.wait_for_crash().await
+        {
+            return Outcome::Exited(output);
         }
         if let Ok(messages) = &result {
             self.follow_up(&call.method, messages).await;
@@ -229,12 +215,7 @@ impl RunningServer {
             return;
         };
         match method {
-            "Cluster/MemberAdd" => {
-                let added = pb::MemberAddResponse::decode(message).unwrap_or_default();
-                self.added_member_id = added
-                    .member
-                    .map_or(MEMBER_ID_PLACEHOLDER, |member| member.id);
-            }
+            "Cluster/MemberAdd" => self.added_member_id = added_member_id(message),
             "Lease/LeaseGrant" => {
                 let granted = pb::LeaseGrantResponse::decode(message).unwrap_or_default();
                 if granted.ttl < TTL_MIN {
@@ -245,6 +226,12 @@ impl RunningServer {
             _ => {}
         }
     }
+}
+
+/// Returns the new member's ID from a `MemberAdd` response.
+pub(super) fn added_member_id(response: Bytes) -> u64 {
+    let added = pb::MemberAddResponse::decode(response).unwrap_or_default();
+    added.member.map_or(MEMBER_ID_PLACEHOLDER, |it| it.id)
 }
 
 /// Returns the call's message with [`MEMBER_ID_PLACEHOLDER`] replaced by `added_member_id`. Member

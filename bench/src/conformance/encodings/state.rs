@@ -4,24 +4,27 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::{authpb, etcdserverpb as pb};
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests;
 use tonic::metadata::{Ascii, MetadataValue};
 
+use super::calls::encoded;
 use super::client::Client;
 use super::schema::{Method, normalize};
 
 /// Selects every key when used as both `key` and `range_end`.
-const ALL_KEYS: &[u8] = b"\x00";
+const ALL_KEYS: &str = "\x00";
 /// The key that is written to bring two servers to the same revision.
-const FILLER_KEY: &[u8] = b"filler";
+const FILLER_KEY: &str = "filler";
 
 /// The users of rounds with authentication. Each has the role at the same index in [`ROLES`].
 const USERS: [&str; 3] = ["root", "a", "e\u{301}\u{10ffff}"];
 const ROLES: [&str; 3] = ["root", "b", "\u{202e}a\u{0}"];
 const PASSWORD: &str = "p";
 /// The start of the key range that non-root users may read and write.
-const PERMITTED_START: &[u8] = b"a";
-const PERMITTED_END: &[u8] = b"b\x00";
+const PERMITTED_START: &str = "a";
+const PERMITTED_END: &str = "b\x00";
 
 /// Sends a canonically encoded request as root and decodes the response.
 async fn unary<R: Message + Default>(
@@ -39,6 +42,21 @@ async fn unary<R: Message + Default>(
     R::decode(message.clone()).map_err(|error| format!("{method}: {error}"))
 }
 
+/// Sends a request whose response does not matter. Every message decodes as `()`.
+async fn send(client: &mut Client, method: &str, request: impl Message) -> Result<(), String> {
+    unary(client, method, request).await
+}
+
+/// Returns the lease IDs in order, and the names of all users and roles.
+async fn list(client: &mut Client) -> Result<(Vec<i64>, Vec<String>, Vec<String>), String> {
+    let leases: pb::LeaseLeasesResponse = unary(client, "Lease/LeaseLeases", ()).await?;
+    let users: pb::AuthUserListResponse = unary(client, "Auth/UserList", ()).await?;
+    let roles: pb::AuthRoleListResponse = unary(client, "Auth/RoleList", ()).await?;
+    let mut ids: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
+    ids.sort_unstable();
+    Ok((ids, users.users, roles.roles))
+}
+
 /// Creates the users and their roles, enables authentication, and logs every user in.
 pub(super) async fn enable_auth(client: &mut Client) -> Result<(), String> {
     for (user, role) in USERS.into_iter().zip(ROLES) {
@@ -47,25 +65,14 @@ pub(super) async fn enable_auth(client: &mut Client) -> Result<(), String> {
             password: PASSWORD.to_owned(),
             ..Default::default()
         };
-        let _: pb::AuthUserAddResponse = unary(client, "Auth/UserAdd", add).await?;
-        let name = role.to_owned();
-        let add = pb::AuthRoleAddRequest { name: name.clone() };
-        let _: pb::AuthRoleAddResponse = unary(client, "Auth/RoleAdd", add).await?;
-        let permission = authpb::Permission {
-            perm_type: authpb::permission::Type::Readwrite as i32,
-            key: PERMITTED_START.into(),
-            range_end: PERMITTED_END.into(),
-        };
-        let perm = Some(permission);
-        let grant = pb::AuthRoleGrantPermissionRequest { name, perm };
-        let _: pb::AuthRoleGrantPermissionResponse =
-            unary(client, "Auth/RoleGrantPermission", grant).await?;
-        let (user, role) = (user.to_owned(), role.to_owned());
-        let grant = pb::AuthUserGrantRoleRequest { user, role };
-        let _: pb::AuthUserGrantRoleResponse = unary(client, "Auth/UserGrantRole", grant).await?;
+        send(client, "Auth/UserAdd", add).await?;
+        send(client, "Auth/RoleAdd", requests::role_add(role)).await?;
+        let grant = requests::role_grant(role, Type::Readwrite, PERMITTED_START, PERMITTED_END);
+        send(client, "Auth/RoleGrantPermission", grant).await?;
+        let grant = requests::user_grant(user, role);
+        send(client, "Auth/UserGrantRole", grant).await?;
     }
-    let _: pb::AuthEnableResponse =
-        unary(client, "Auth/AuthEnable", pb::AuthEnableRequest {}).await?;
+    send(client, "Auth/AuthEnable", ()).await?;
     for user in USERS {
         let token = log_in(client, user).await?;
         client.tokens.push(token);
@@ -74,10 +81,7 @@ pub(super) async fn enable_auth(client: &mut Client) -> Result<(), String> {
 }
 
 async fn log_in(client: &mut Client, user: &str) -> Result<MetadataValue<Ascii>, String> {
-    let login = pb::AuthenticateRequest {
-        name: user.to_owned(),
-        password: PASSWORD.to_owned(),
-    };
+    let login = requests::authenticate(user, PASSWORD);
     let response: pb::AuthenticateResponse = unary(client, "Auth/Authenticate", login).await?;
     response
         .token
@@ -102,8 +106,7 @@ async fn log_in_again(client: &mut Client) -> Result<bool, String> {
 /// Disables authentication if it is enabled.
 pub(super) async fn disable_auth(client: &mut Client) -> Result<(), String> {
     if log_in_again(client).await? {
-        let disable = pb::AuthDisableRequest {};
-        let _: pb::AuthDisableResponse = unary(client, "Auth/AuthDisable", disable).await?;
+        send(client, "Auth/AuthDisable", ()).await?;
     }
     client.tokens.clear();
     Ok(())
@@ -113,45 +116,34 @@ pub(super) async fn disable_auth(client: &mut Client) -> Result<(), String> {
 /// the revision of the key deletion.
 pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
     disable_auth(client).await?;
-    let all = pb::DeleteRangeRequest {
-        key: ALL_KEYS.into(),
-        range_end: ALL_KEYS.into(),
-        prev_kv: false,
-    };
+    let all = requests::delete(ALL_KEYS, ALL_KEYS);
     let deleted: pb::DeleteRangeResponse = unary(client, "KV/DeleteRange", all).await?;
-    let leases: pb::LeaseLeasesResponse =
-        unary(client, "Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
-    for pb::LeaseStatus { id } in leases.leases {
-        let revoke = pb::LeaseRevokeRequest { id };
-        let _: pb::LeaseRevokeResponse = unary(client, "Lease/LeaseRevoke", revoke).await?;
+    let (leases, users, roles) = list(client).await?;
+    for id in leases {
+        send(client, "Lease/LeaseRevoke", pb::LeaseRevokeRequest { id }).await?;
     }
-    let users: pb::AuthUserListResponse =
-        unary(client, "Auth/UserList", pb::AuthUserListRequest {}).await?;
-    for name in users.users {
-        let delete = pb::AuthUserDeleteRequest { name };
-        let _: pb::AuthUserDeleteResponse = unary(client, "Auth/UserDelete", delete).await?;
+    for name in users {
+        send(
+            client,
+            "Auth/UserDelete",
+            pb::AuthUserDeleteRequest { name },
+        )
+        .await?;
     }
-    let roles: pb::AuthRoleListResponse =
-        unary(client, "Auth/RoleList", pb::AuthRoleListRequest {}).await?;
-    for role in roles.roles {
-        let delete = pb::AuthRoleDeleteRequest { role };
-        let _: pb::AuthRoleDeleteResponse = unary(client, "Auth/RoleDelete", delete).await?;
+    for role in roles {
+        send(
+            client,
+            "Auth/RoleDelete",
+            pb::AuthRoleDeleteRequest { role },
+        )
+        .await?;
     }
-    let linearizable = true;
-    let members: pb::MemberListResponse = unary(
-        client,
-        "Cluster/MemberList",
-        pb::MemberListRequest { linearizable },
-    )
-    .await?;
+    let list = pb::MemberListRequest { linearizable: true };
+    let listed: pb::MemberListResponse = unary(client, "Cluster/MemberList", list).await?;
     // Members that the fuzzer added never start, so they have no name.
-    for member in members
-        .members
-        .iter()
-        .filter(|member| member.name.is_empty())
-    {
+    for member in listed.members.iter().filter(|it| it.name.is_empty()) {
         let remove = pb::MemberRemoveRequest { id: member.id };
-        let _: pb::MemberRemoveResponse = unary(client, "Cluster/MemberRemove", remove).await?;
+        send(client, "Cluster/MemberRemove", remove).await?;
     }
     Ok(deleted.header.map_or(0, |header| header.revision))
 }
@@ -165,30 +157,20 @@ pub(super) async fn advance_revision(
 ) -> Result<(), String> {
     let header = |header: Option<pb::ResponseHeader>| header.map_or(0, |header| header.revision);
     while revision < target {
-        let put = pb::PutRequest {
-            key: FILLER_KEY.into(),
-            ..Default::default()
-        };
+        let put = requests::put(FILLER_KEY, "");
         let response: pb::PutResponse = unary(client, "KV/Put", put).await?;
         revision = header(response.header);
     }
-    let delete = pb::DeleteRangeRequest {
-        key: FILLER_KEY.into(),
-        ..Default::default()
-    };
+    let delete = requests::delete(FILLER_KEY, "");
     let response: pb::DeleteRangeResponse = unary(client, "KV/DeleteRange", delete).await?;
-    let compact = pb::CompactionRequest {
-        revision: header(response.header),
-        physical: true,
-    };
-    let _: pb::CompactionResponse = unary(client, "KV/Compact", compact).await?;
+    let compact = requests::physical_compaction(header(response.header));
+    send(client, "KV/Compact", compact).await?;
     Ok(())
 }
 
 /// Returns the auth revision, which counts changes to users, roles and permissions.
 pub(super) async fn auth_revision(client: &mut Client) -> Result<u64, String> {
-    let status: pb::AuthStatusResponse =
-        unary(client, "Auth/AuthStatus", pb::AuthStatusRequest {}).await?;
+    let status: pb::AuthStatusResponse = unary(client, "Auth/AuthStatus", ()).await?;
     Ok(status.auth_revision)
 }
 
@@ -201,45 +183,24 @@ pub(super) async fn dump(
 ) -> Result<Vec<String>, String> {
     log_in_again(client).await?;
     let linearizable = true;
-    let range = pb::RangeRequest {
-        key: ALL_KEYS.into(),
-        range_end: ALL_KEYS.into(),
-        ..Default::default()
-    };
     let mut queries = vec![
-        ("KV/Range", range.encode_to_vec()),
-        ("Maintenance/HashKV", Vec::new()),
-        ("Lease/LeaseLeases", Vec::new()),
-        (
-            "Cluster/MemberList",
-            pb::MemberListRequest { linearizable }.encode_to_vec(),
-        ),
-        ("Auth/UserList", Vec::new()),
-        ("Auth/RoleList", Vec::new()),
+        encoded("KV/Range", requests::range(ALL_KEYS, ALL_KEYS)),
+        encoded("Maintenance/HashKV", ()),
+        encoded("Lease/LeaseLeases", ()),
+        encoded("Cluster/MemberList", pb::MemberListRequest { linearizable }),
+        encoded("Auth/UserList", ()),
+        encoded("Auth/RoleList", ()),
     ];
-    let users: pb::AuthUserListResponse =
-        unary(client, "Auth/UserList", pb::AuthUserListRequest {}).await?;
-    for name in users.users {
-        queries.push((
-            "Auth/UserGet",
-            pb::AuthUserGetRequest { name }.encode_to_vec(),
-        ));
+    let (leases, users, roles) = list(client).await?;
+    for name in users {
+        queries.push(encoded("Auth/UserGet", pb::AuthUserGetRequest { name }));
     }
-    let roles: pb::AuthRoleListResponse =
-        unary(client, "Auth/RoleList", pb::AuthRoleListRequest {}).await?;
-    for role in roles.roles {
-        queries.push((
-            "Auth/RoleGet",
-            pb::AuthRoleGetRequest { role }.encode_to_vec(),
-        ));
+    for role in roles {
+        queries.push(encoded("Auth/RoleGet", pb::AuthRoleGetRequest { role }));
     }
-    let leases: pb::LeaseLeasesResponse =
-        unary(client, "Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
-    let mut ids: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
-    ids.sort_unstable();
-    for id in ids {
-        let ttl_request = pb::LeaseTimeToLiveRequest { id, keys: true };
-        queries.push(("Lease/LeaseTimeToLive", ttl_request.encode_to_vec()));
+    for id in leases {
+        let request = pb::LeaseTimeToLiveRequest { id, keys: true };
+        queries.push(encoded("Lease/LeaseTimeToLive", request));
     }
     let auth_revision = auth_revision(client).await? - initial_auth_revision;
     let mut lines = vec![format!("auth revision: {auth_revision} changes")];

@@ -114,8 +114,7 @@ pub(super) fn parse(
     mut bytes: &[u8],
     descriptor: Option<&MessageDescriptor>,
 ) -> Option<Vec<Field>> {
-    let fields = parse_until(&mut bytes, descriptor, None, 0)?;
-    Some(fields)
+    parse_until(&mut bytes, descriptor, None, 0)
 }
 
 fn parse_until(

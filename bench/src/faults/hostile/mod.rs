@@ -24,14 +24,15 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cluster::Cluster;
+use crate::error::Context as _;
+use crate::flags::positive;
 use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
-use crate::usage::resident_bytes;
+use crate::server::Server;
+use crate::usage::anonymous_bytes;
 use attacker::AttackerProcess;
 use attacks::Attack;
-use quorate_sim_real::retry::until;
-use row::{Round, Row, Summary};
-use tempfile::TempDir;
+use quorate_testkit::retry::until;
+use row::{Round, Row};
 use victims::Victims;
 
 /// Options of the `hostile` subcommand.
@@ -47,7 +48,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 2_000)]
     milliseconds: u64,
     /// Number of rounds per attack and server. The median is reported.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
     rounds: usize,
     /// Run only the attacks whose name contains this text.
     #[arg(long, default_value = "")]
@@ -72,8 +73,7 @@ const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A server under attack, and its well-behaved clients.
 struct Target {
-    name: String,
-    cluster: Cluster,
+    server: Server,
     address: SocketAddr,
     /// The address of the member's TLS listener.
     tls_address: SocketAddr,
@@ -86,10 +86,9 @@ struct Target {
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     // The server processes inherit this CPU affinity.
     pin_to_core(options.server_core)?;
-    let directory = TempDir::new().map_err(|error| error.to_string())?;
     let mut targets = Vec::new();
     for server in std::iter::once(&options.server).chain(&options.beside) {
-        targets.push(Target::start(options, server, directory.path()).await?);
+        targets.push(Target::start(options, server).await?);
     }
     raise_priority();
     set_realtime_priority();
@@ -108,7 +107,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
         }
     }
     for target in &targets {
-        println!("{}", Summary::new(&target.name, &target.rows));
+        println!("{}", row::summary(&target.server.name, &target.rows));
     }
     Ok(true)
 }
@@ -126,45 +125,32 @@ async fn run_attack(
             // Pause the other server, so that its leftover work from the last attack takes no CPU
             // time from this one.
             for (other, target) in targets.iter_mut().enumerate() {
-                target.cluster.pause(0, other != number);
+                target.server.pause(other != number);
             }
             let target = &mut targets[number];
             let round = target.run_round(options, attack).await;
-            rounds.push(round.map_err(|error| format!("{}: {error}", target.name))?);
+            rounds.push(round.context(&target.server.name)?);
         }
     }
     let mut lines = Vec::new();
     for (target, rounds) in targets.iter_mut().zip(rounds) {
         let row = Row::new(attack.name, &rounds);
-        lines.push(format!("  {:<9}{row}", target.name));
+        lines.push(format!("  {:<9}{row}", target.server.name));
         target.rows.push(row);
     }
     Ok(lines.join("\n"))
 }
 
 impl Target {
-    async fn start(options: &Options, server: &Path, directory: &Path) -> Result<Self, String> {
-        let name = server.file_name().unwrap_or_default().to_string_lossy();
-        let server_directory = directory.join(name.as_ref());
-        std::fs::create_dir_all(&server_directory).map_err(|error| error.to_string())?;
-        let mut cluster = Cluster::new(server, &server_directory, 1, &options.extra)?;
-        let tls_address = cluster.add_tls(0, directory)?;
-        cluster.start(0)?;
-        let url = cluster.client_urls().remove(0);
-        let address = url.trim_start_matches("http://");
-        let address = address
-            .parse()
-            .map_err(|_| format!("{url} is not a socket address"))?;
-        let victims = Victims::new(&url, options.in_flight)?;
-        until("waiting for the server to serve requests", async || {
-            victims.probe().await
-        })
-        .await?;
+    async fn start(options: &Options, binary: &Path) -> Result<Self, String> {
+        let mut server = Server::single(binary, None, &options.extra)?;
+        let tls_address = server.add_tls()?;
+        server.start()?;
+        let victims = Victims::new(&server.address, options.in_flight)?;
         victims.fill().await?;
         Ok(Self {
-            name: name.into_owned(),
-            cluster,
-            address,
+            address: server.address.parse().context(&server.address)?,
+            server,
             tls_address,
             victims,
             rows: Vec::new(),
@@ -175,15 +161,12 @@ impl Target {
         let ready = until("waiting for the server to serve requests", async || {
             self.victims.probe().await
         });
-        ready
-            .await
-            .map_err(|error| format!("{}: {error}", attack.name))
+        ready.await.context(attack.name)
     }
 
     /// Measures one quiet period followed by one attack.
     async fn run_round(&mut self, options: &Options, attack: Attack) -> Result<Round, String> {
-        let process = self.cluster.process_id(0);
-        let process = process.ok_or("the server was not started")?;
+        let process = self.server.process();
         let time = Duration::from_millis(options.milliseconds);
         let address = if attack.uses_tls() {
             self.tls_address
@@ -194,23 +177,21 @@ impl Target {
             AttackerProcess::prepare(attack, address, time, options.attacker_core).await?;
         self.wait_until_ready(attack).await?;
         let baseline = self.victims.measure(time, || {}).await;
-        let before = resident_bytes(process).1;
+        let before = anonymous_bytes(process);
         let mut peak = before;
-        let sample_memory = || peak = peak.max(resident_bytes(process).1);
+        let sample_memory = || peak = peak.max(anonymous_bytes(process));
         let (counts, attacked) = tokio::join!(
             attackers.launch(),
             self.victims.measure(time, sample_memory)
         );
         let counts = counts?;
         self.wait_until_ready(attack).await?;
-        if let Some((_, log)) = self.cluster.exited_member() {
-            return Err(format!("{}: the server exited:\n{log}", attack.name));
-        }
+        self.server.check_alive().context(attack.name)?;
         Ok(Round {
             counts,
             baseline,
             attacked,
-            memory: [before, peak, resident_bytes(process).1],
+            memory: [before, peak, anonymous_bytes(process)],
         })
     }
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use super::attacks::ConnectionCounts;
-use super::victims::Latencies;
+use super::victims::Measurement;
+use crate::stats::median;
 
 /// The summary counts attacks that raise the well-behaved clients' p99 latency by more than this
 /// factor.
@@ -12,8 +13,8 @@ const SLOWDOWN_MAX: f64 = 2.0;
 /// The results of one round of an attack.
 pub(super) struct Round {
     pub(super) counts: ConnectionCounts,
-    pub(super) baseline: Latencies,
-    pub(super) attacked: Latencies,
+    pub(super) baseline: Measurement,
+    pub(super) attacked: Measurement,
     /// The server's memory in bytes: before the attack, at its peak, and just after the attack.
     pub(super) memory: [u64; 3],
 }
@@ -45,7 +46,7 @@ impl Row {
             baseline_ms: median(rounds.iter().map(|round| round.baseline.p99_ms())),
             attacked_ms: median(rounds.iter().map(|round| round.attacked.p99_ms())),
             failed: rounds.iter().map(|round| round.attacked.failed).sum(),
-            calls: rounds.iter().map(|round| round.attacked.calls).sum(),
+            calls: rounds.iter().map(|round| round.attacked.calls()).sum(),
             memory: [0, 1, 2].map(|at| peak(at).unwrap_or(0)),
         }
     }
@@ -74,44 +75,15 @@ impl fmt::Display for Row {
     }
 }
 
-/// The summary of all attacks on one server.
-pub(super) struct Summary {
-    server: String,
-    attacks: usize,
-    over_limit: usize,
-    baseline_ms: f64,
-    worst_slowdown: f64,
-}
-
-impl Summary {
-    pub(super) fn new(server: &str, rows: &[Row]) -> Self {
-        Self {
-            server: server.to_owned(),
-            attacks: rows.len(),
-            over_limit: rows
-                .iter()
-                .filter(|row| row.slowdown() > SLOWDOWN_MAX)
-                .count(),
-            baseline_ms: median(rows.iter().map(|row| row.baseline_ms)),
-            worst_slowdown: rows.iter().map(Row::slowdown).fold(0.0, f64::max),
-        }
-    }
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            out,
-            "{}: p99 latency rose more than {SLOWDOWN_MAX}x in {} of {} attacks (worst: {:.1}x); p99 without an \
-             attack: {:.1} ms",
-            self.server, self.over_limit, self.attacks, self.worst_slowdown, self.baseline_ms
-        )
-    }
-}
-
-/// Returns the median, or 0 if there are no values.
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<_> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(0.0)
+/// Formats the summary of all attacks on one server.
+pub(super) fn summary(server: &str, rows: &[Row]) -> String {
+    let slowdowns = rows.iter().map(Row::slowdown);
+    format!(
+        "{server}: p99 latency rose more than {SLOWDOWN_MAX}x in {} of {} attacks (worst: {:.1}x); \
+         p99 without an attack: {:.1} ms",
+        slowdowns.clone().filter(|it| *it > SLOWDOWN_MAX).count(),
+        rows.len(),
+        slowdowns.fold(0.0, f64::max),
+        median(rows.iter().map(|row| row.baseline_ms))
+    )
 }

@@ -2,36 +2,29 @@
 
 use std::io;
 
+use prost::encoding::encode_varint;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-/// Frame types (RFC 9113, section 6).
-pub(super) const DATA: u8 = 0;
-pub(super) const HEADERS: u8 = 1;
-pub(super) const RST_STREAM: u8 = 3;
-pub(super) const SETTINGS: u8 = 4;
-pub(super) const PING: u8 = 6;
-pub(super) const WINDOW_UPDATE: u8 = 8;
-pub(super) const CONTINUATION: u8 = 9;
+pub(super) use crate::http2::frame::{
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, WINDOW_UPDATE,
+};
+use crate::http2::frame::{preface, put_data, put_frame, put_header};
+
 /// A frame type that no standard defines.
 pub(super) const UNKNOWN: u8 = 0xfa;
 
-/// Frame flags.
-pub(super) const END_STREAM: u8 = 1;
-pub(super) const END_HEADERS: u8 = 4;
-
 /// Encodes a frame whose length field matches `payload`.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut bytes = frame_header(payload.len() as u32, kind, flags, stream);
-    bytes.extend_from_slice(payload);
+    let mut bytes = Vec::new();
+    put_frame(&mut bytes, kind, flags, stream, payload);
     bytes
 }
 
 /// Encodes the nine-byte frame header for a payload of `length` bytes.
 pub(super) fn frame_header(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
-    let mut bytes = length.to_be_bytes()[1..].to_vec();
-    bytes.extend([kind, flags]);
-    bytes.extend(stream.to_be_bytes());
+    let mut bytes = Vec::new();
+    put_header(&mut bytes, length, kind, flags, stream);
     bytes
 }
 
@@ -47,16 +40,10 @@ pub(super) fn header(name: &str, value: &[u8]) -> Vec<u8> {
 
 /// Appends an HPACK integer with a 7-bit prefix (RFC 7541, section 5.1).
 pub(super) fn integer(bytes: &mut Vec<u8>, number: usize) {
-    let Some(mut rest) = number.checked_sub(127) else {
-        bytes.push(number as u8);
-        return;
-    };
-    bytes.push(127);
-    while rest >= 128 {
-        bytes.push(rest as u8 | 128);
-        rest >>= 7;
+    bytes.push(number.min(127) as u8);
+    if let Some(rest) = number.checked_sub(127) {
+        encode_varint(rest as u64, bytes);
     }
-    bytes.push(rest as u8);
 }
 
 /// Encodes the header block of a gRPC call to `path`.
@@ -80,20 +67,10 @@ pub(super) fn grpc_message(bytes: &[u8]) -> Vec<u8> {
     framed
 }
 
-/// Encodes all frames of a unary gRPC call. The message is split into 16 KiB frames, which every
-/// server must accept.
+/// Encodes all frames of a unary gRPC call.
 pub(super) fn unary_call(stream: u32, path: &str, bytes: &[u8]) -> Vec<u8> {
     let mut frames = frame(HEADERS, END_HEADERS, stream, &request_headers(path));
-    let framed = grpc_message(bytes);
-    let mut pieces = framed.chunks(16 * 1024).peekable();
-    while let Some(piece) = pieces.next() {
-        let flags = if pieces.peek().is_none() {
-            END_STREAM
-        } else {
-            0
-        };
-        frames.extend(frame(DATA, flags, stream, piece));
-    }
+    put_data(&mut frames, stream, &grpc_message(bytes), true);
     frames
 }
 
@@ -102,25 +79,13 @@ pub(super) async fn send_preface(
     stream: &mut TcpStream,
     settings: &[(u16, u32)],
 ) -> io::Result<()> {
-    let mut payload = Vec::new();
-    for (identifier, value) in settings {
-        payload.extend(identifier.to_be_bytes());
-        payload.extend(value.to_be_bytes());
-    }
-    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    bytes.extend(frame(SETTINGS, 0, 0, &payload));
-    stream.write_all(&bytes).await
+    stream.write_all(&preface(settings)).await
 }
 
 /// Encodes a length-delimited protobuf field.
 pub(super) fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
     let mut field = vec![(number << 3 | 2) as u8];
-    let mut rest = bytes.len();
-    while rest >= 128 {
-        field.push(rest as u8 | 128);
-        rest >>= 7;
-    }
-    field.push(rest as u8);
+    encode_varint(bytes.len() as u64, &mut field);
     field.extend_from_slice(bytes);
     field
 }

@@ -5,10 +5,9 @@ use std::time::Duration;
 use crate::faults::filler::{fill_quota, fill_until};
 use crate::faults::step_runner::StepRunner;
 use crate::fleet::Fleet;
-use quorate_sim_real::network::Host;
 use quorate_sim_real::operator as api;
-use quorate_sim_real::retry::{until, until_with_attempt_timeout};
 use quorate_sim_real::server::Server;
+use quorate_testkit::retry::{until, until_with_attempt_timeout};
 
 /// The value of `--snapshot-count`: the number of entries after which etcd compacts its Raft log.
 /// It then keeps `CATCHUP_ENTRIES` entries for slow followers.
@@ -27,11 +26,9 @@ pub(super) async fn grow(
     members: u8,
 ) -> Result<(), String> {
     for size in 2..=members {
-        runner
-            .step(&format!("grow to {size}"), async |runner| {
-                runner.fleet.join(server).await
-            })
-            .await?;
+        let step = async |runner: &mut StepRunner| runner.join(server).await;
+        let title = format!("grow to {size}");
+        runner.step(&title, step).await?;
     }
     Ok(())
 }
@@ -54,8 +51,8 @@ pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Res
         };
         runner
             .step(&format!("replace {name}, {role}"), async |runner| {
-                runner.fleet.remove(&name).await?;
-                runner.fleet.join(server).await
+                runner.remove(&name).await?;
+                runner.join(server).await
             })
             .await?;
     }
@@ -73,8 +70,8 @@ pub(super) async fn lose_leader_disk(
             "replace the leader after it loses its disk",
             async |runner| {
                 runner.fleet.lose_disk(&leader)?;
-                runner.fleet.remove(&leader).await?;
-                runner.fleet.join(server).await
+                runner.remove(&leader).await?;
+                runner.join(server).await
             },
         )
         .await
@@ -114,14 +111,12 @@ pub(super) async fn force_snapshot_catch_up(
     runner.fleet.wait_for_log_retention_to_end().await;
     runner
         .step(name, async |runner| {
-            let follower_index = runner.fleet.index_of(&follower);
             let snapshots = runner.fleet.member(&follower).snapshots_received();
             match outage {
                 Outage::Stopped => runner.fleet.stop(&follower).await?,
                 Outage::Isolated => {
-                    runner.fleet.set_offline(follower_index, true);
-                    isolate(&runner.fleet, &follower, &Direction::BOTH);
-                    if !runner.fleet.member(&follower).is_etcd() {
+                    set_isolated(&mut runner.fleet, &follower, Direction::Both, true);
+                    if !runner.fleet.member(&follower).is_etcd {
                         wait_until_disconnected(&runner.fleet, &follower).await?;
                     }
                 }
@@ -133,8 +128,7 @@ pub(super) async fn force_snapshot_catch_up(
             match outage {
                 Outage::Stopped => runner.fleet.start(&follower).await?,
                 Outage::Isolated => {
-                    heal(&runner.fleet, &follower, &Direction::BOTH);
-                    runner.fleet.set_offline(follower_index, false);
+                    set_isolated(&mut runner.fleet, &follower, Direction::Both, false);
                     runner.fleet.wait_until_all_ready().await?;
                 }
             }
@@ -154,16 +148,14 @@ pub(super) async fn force_snapshot_catch_up(
 /// in the meantime is less than the test writes.
 async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
     let member = fleet.member(name);
-    let others = others(fleet, name);
-    until(
-        &format!("waiting for {name} to lose contact with all peers"),
-        async || {
-            let kept = others
-                .iter()
-                .find(|other| !member.is_disconnected_from(fleet.member(other).id));
-            kept.map_or(Ok(()), |other| Err(format!("still connected to {other}")))
-        },
-    )
+    let others = fleet.names_except(name);
+    let label = format!("waiting for {name} to lose contact with all peers");
+    until(&label, async || {
+        let kept = others
+            .iter()
+            .find(|other| !member.is_disconnected_from(fleet.member(other).id));
+        kept.map_or(Ok(()), |other| Err(format!("still connected to {other}")))
+    })
     .await
 }
 
@@ -181,15 +173,12 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
 
 /// Whether every online member has discarded the Raft log entries that follow `index`.
 async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
-    let urls = fleet.urls();
-    for member in fleet.members() {
-        if !urls.contains(&member.client_url) {
-            continue;
-        }
+    for member in fleet.online_members() {
         // etcd serves followers from its in-memory log, and Quorate from its WAL files.
-        let is_compacted = if member.is_etcd() {
-            let label = format!("requesting the status of {}", member.name);
-            let status = until(&label, async || api::status(&member.client_url).await).await?;
+        let is_compacted = if member.is_etcd {
+            let label = format!("requesting the status of {}", member.process.name);
+            let status = async || api::status(&member.process.client_url).await;
+            let status = until(&label, status).await?;
             let kept = SNAPSHOT_COUNT + CATCHUP_ENTRIES + 2 * ETCD_COMPACTION_BATCH;
             status.raft_applied_index > index + kept
         } else {
@@ -203,46 +192,30 @@ async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
 }
 
 /// The directions of a member's traffic that a partition drops.
-struct Direction {
-    outbound: bool,
-    inbound: bool,
-}
-
-impl Direction {
-    const BOTH: Self = Self {
-        outbound: true,
-        inbound: true,
-    };
-    const OUTBOUND: Self = Self {
-        outbound: true,
-        inbound: false,
-    };
-    const INBOUND: Self = Self {
-        outbound: false,
-        inbound: true,
-    };
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Both,
+    Outbound,
+    Inbound,
 }
 
 /// Runs the network partition steps: the leader is isolated fully, then in each direction, and
 /// finally the cluster is split with a bridge member.
 pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
     for (name, direction) in [
-        ("leader isolated", Direction::BOTH),
-        ("leader's outbound traffic dropped", Direction::OUTBOUND),
-        ("leader's inbound traffic dropped", Direction::INBOUND),
+        ("leader isolated", Direction::Both),
+        ("leader's outbound traffic dropped", Direction::Outbound),
+        ("leader's inbound traffic dropped", Direction::Inbound),
     ] {
         let leader = runner.fleet.leader().await?;
         runner
             .step(name, async |runner| {
-                let index = runner.fleet.index_of(&leader);
-                isolate(&runner.fleet, &leader, &direction);
-                runner.fleet.set_offline(index, true);
+                set_isolated(&mut runner.fleet, &leader, direction, true);
                 // Wait until the other members have elected a new leader and serve reads.
                 runner.fleet.leader().await?;
                 api::revision(&runner.fleet.urls()).await?;
                 wait_until_reads_fail(runner, &leader).await?;
-                heal(&runner.fleet, &leader, &direction);
-                runner.fleet.set_offline(index, false);
+                set_isolated(&mut runner.fleet, &leader, direction, false);
                 Ok(())
             })
             .await?;
@@ -256,41 +229,33 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
 /// stays available.
 async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     let leader = runner.fleet.leader().await?;
-    let mut others = runner.fleet.names();
-    others.retain(|name| *name != leader);
-    let far = others.split_off(others.len() - (others.len() / 2));
-    others.pop();
-    others.push(leader);
-    for_pairs(&runner.fleet, &others, &far, |near, far| {
-        near.block_link_to(far);
-        far.block_link_to(near);
-    });
-    for name in &far {
-        let index = runner.fleet.index_of(name);
-        runner.fleet.set_offline(index, true);
-    }
+    let mut near = runner.fleet.names_except(&leader);
+    let far = near.split_off(near.len() - (near.len() / 2));
+    // The bridge is in neither group.
+    near.pop();
+    near.push(leader);
+    let set_partitioned = |fleet: &mut Fleet, is_partitioned| {
+        for name in &far {
+            set_links(fleet, name, &near, Direction::Both, is_partitioned);
+            fleet.set_offline(name, is_partitioned);
+        }
+    };
+    set_partitioned(&mut runner.fleet, true);
     for name in &far {
         wait_until_reads_fail(runner, name).await?;
     }
     api::revision(&runner.fleet.urls()).await?;
-    for_pairs(&runner.fleet, &others, &far, |near, far| {
-        near.unblock_link_to(far);
-        far.unblock_link_to(near);
-    });
-    for name in &far {
-        let index = runner.fleet.index_of(name);
-        runner.fleet.set_offline(index, false);
-    }
+    set_partitioned(&mut runner.fleet, false);
     Ok(())
 }
 
 /// Waits until a member stops serving linearizable reads, which confirms that the partition is
 /// effective.
 async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), String> {
-    let member = runner.fleet.member(name);
+    let url = &runner.fleet.member(name).process.client_url;
     let label = format!("waiting for {name} to stop serving linearizable reads");
     until_with_attempt_timeout(&label, 2 * MINORITY_READ_TIMEOUT, async || {
-        let read = tokio::time::timeout(MINORITY_READ_TIMEOUT, api::read(&member.client_url)).await;
+        let read = tokio::time::timeout(MINORITY_READ_TIMEOUT, api::read(url)).await;
         match read {
             Ok(Ok(revision)) => Err(format!("the member served a read at revision {revision}")),
             _ => Ok(()),
@@ -299,46 +264,29 @@ async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), St
     .await
 }
 
-/// Drops traffic between a member and all other members in the given directions.
-fn isolate(fleet: &Fleet, name: &str, direction: &Direction) {
-    let others = others(fleet, name);
-    for_pairs(fleet, &[name.to_string()], &others, |own, other| {
-        if direction.outbound {
-            own.block_link_to(other);
-        }
-        if direction.inbound {
-            other.block_link_to(own);
-        }
-    });
+/// Cuts a member off from all other members in `direction` and marks it as offline, or undoes that.
+fn set_isolated(fleet: &mut Fleet, name: &str, direction: Direction, is_isolated: bool) {
+    let peers = fleet.names_except(name);
+    set_links(fleet, name, &peers, direction, is_isolated);
+    fleet.set_offline(name, is_isolated);
 }
 
-/// Undoes [`isolate`].
-fn heal(fleet: &Fleet, name: &str, direction: &Direction) {
-    let others = others(fleet, name);
-    for_pairs(fleet, &[name.to_string()], &others, |own, other| {
-        if direction.outbound {
-            own.unblock_link_to(other);
-        }
-        if direction.inbound {
-            other.unblock_link_to(own);
-        }
-    });
-}
-
-fn others(fleet: &Fleet, name: &str) -> Vec<String> {
-    let mut others = fleet.names();
-    others.retain(|other| other != name);
-    others
-}
-
-fn for_pairs(fleet: &Fleet, left: &[String], right: &[String], act: impl Fn(&Host, &Host)) {
+/// Blocks or unblocks the links between a member and `peers`.
+fn set_links(fleet: &Fleet, name: &str, peers: &[String], direction: Direction, is_blocked: bool) {
     let host = |name: &str| {
-        let host = fleet.member(name).host();
-        host.expect("partitions require network namespaces").clone()
+        let host = fleet.member(name).host.as_ref();
+        host.expect("partitions need namespaces")
     };
-    for left in left {
-        for right in right {
-            act(&host(left), &host(right));
+    let set_link = |from, to| match is_blocked {
+        true => host(from).block_link_to(host(to)),
+        false => host(from).unblock_link_to(host(to)),
+    };
+    for peer in peers {
+        if direction != Direction::Inbound {
+            set_link(name, peer.as_str());
+        }
+        if direction != Direction::Outbound {
+            set_link(peer, name);
         }
     }
 }
@@ -366,7 +314,7 @@ pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String>
                 ));
             }
             let revision = api::revision(&urls).await?;
-            runner.write_log.wait_for_revision(revision).await?;
+            runner.write_log.writes_until(revision).await?;
             api::compact(&urls, revision).await?;
             for url in &urls {
                 api::defragment(url).await?;
@@ -394,12 +342,9 @@ pub(super) async fn shrink(runner: &mut StepRunner) -> Result<(), String> {
         } else {
             (runner.fleet.follower().await?, "a follower")
         };
-        runner
-            .step(
-                &format!("shrink to {size}: remove {role}"),
-                async |runner| runner.fleet.remove(&leaving).await,
-            )
-            .await?;
+        let step = async |runner: &mut StepRunner| runner.remove(&leaving).await;
+        let title = format!("shrink to {size}: remove {role}");
+        runner.step(&title, step).await?;
     }
     Ok(())
 }

@@ -16,6 +16,7 @@ use clap::Args;
 
 use crate::faults::lifecycle::server;
 use crate::faults::step_runner::{LoadOptions, StepRunner};
+use crate::flags::positive;
 use quorate_sim_real::server::Server;
 
 /// Options of the `migrate` subcommand.
@@ -28,7 +29,7 @@ pub(crate) struct Options {
     #[arg(long)]
     server: PathBuf,
     /// Number of members.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
     members: usize,
     /// Number of times to migrate to Quorate and back.
     #[arg(long, default_value_t = 1)]
@@ -72,21 +73,15 @@ async fn replace_all(
     for old in runner.fleet.names() {
         let new = runner.fleet.next_name();
         let name = &replacement.name;
-        runner
-            .step(&format!("{round}: {name} joins as {new}"), async |runner| {
-                runner.fleet.join(replacement).await
-            })
-            .await?;
-        runner
-            .step(&format!("{round}: {new} becomes leader"), async |runner| {
-                runner.fleet.transfer_leadership(&new).await
-            })
-            .await?;
-        runner
-            .step(&format!("{round}: {old} is removed"), async |runner| {
-                runner.fleet.remove(&old).await
-            })
-            .await?;
+        let step = async |runner: &mut StepRunner| runner.join(replacement).await;
+        let title = format!("{round}: {name} joins as {new}");
+        runner.step(&title, step).await?;
+        let step = async |runner: &mut StepRunner| runner.fleet.transfer_leadership(&new).await;
+        let title = format!("{round}: {new} becomes leader");
+        runner.step(&title, step).await?;
+        let step = async |runner: &mut StepRunner| runner.remove(&old).await;
+        let title = format!("{round}: {old} is removed");
+        runner.step(&title, step).await?;
     }
     Ok(())
 }

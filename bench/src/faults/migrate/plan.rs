@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::Options;
 use crate::faults::step_runner::StepRunner;
-use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
+use quorate_testkit::retry::until;
 
 /// The fields of `check migration -w json` that this test uses.
 #[derive(Debug, Deserialize)]
@@ -124,14 +124,8 @@ impl Step {
 impl CommandRunner {
     async fn plan(&self, runner: &StepRunner) -> Result<Report, String> {
         let endpoints = runner.fleet.urls().join(",");
-        let command = [
-            "quoratectl",
-            "--endpoints",
-            &endpoints,
-            "check",
-            "migration",
-        ];
-        let command = command.into_iter().chain(["-w", "json"]).map(str::to_owned);
+        let command = format!("quoratectl --endpoints {endpoints} check migration -w json");
+        let command = command.split(' ').map(str::to_owned);
         // Ignore the exit status, which only signals that the migration is blocked. The JSON output
         // has the details.
         let output = self.run(command.collect()).await?;
@@ -142,15 +136,12 @@ impl CommandRunner {
         match step.act {
             Action::Stop => runner.fleet.stop(&step.member).await,
             Action::Start => {
-                let (binary, arguments) = step
-                    .command
-                    .split_first()
-                    .ok_or("a step of the plan has no command")?;
+                let (binary, arguments) = split(&step.command)?;
                 let server = Server::new(&self.resolve(binary), &[])?;
                 runner
                     .fleet
-                    .replace_binary(&step.member, &server, arguments.to_vec());
-                runner.fleet.start(&step.member).await
+                    .start_as(&step.member, &server, arguments)
+                    .await
             }
             Action::Run => self.run_and_check(step).await,
             Action::Await => until(&step.label(), async || self.run_and_check(step).await).await,
@@ -177,9 +168,7 @@ impl CommandRunner {
     }
 
     async fn run(&self, command: Vec<String>) -> Result<Output, String> {
-        let (binary, arguments) = command
-            .split_first()
-            .ok_or("a step of the plan has no command")?;
+        let (binary, arguments) = split(&command)?;
         let mut process = Command::new(self.resolve(binary));
         process.args(arguments).current_dir(self.directory.path());
         // Use a blocking thread, so the clients on this runtime keep running.
@@ -196,4 +185,10 @@ impl CommandRunner {
         let path = found.map_or_else(|| PathBuf::from(name), |(_, path)| path.clone());
         std::path::absolute(&path).unwrap_or(path)
     }
+}
+
+/// Splits a command into its binary and its arguments.
+fn split(command: &[String]) -> Result<(&String, &[String]), &'static str> {
+    let split = command.split_first();
+    split.ok_or("a step of the plan has no command")
 }

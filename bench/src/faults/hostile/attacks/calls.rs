@@ -22,51 +22,31 @@ const INITIAL_WINDOW: u16 = 4;
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 
 pub(super) const ATTACKS: &[Attack] = &[
-    Attack {
-        name: "a message said to have 4 GB",
-        connections: 8,
-        per_connection: |stream| Box::pin(once(stream, prefixed(0, u32::MAX))),
-    },
-    Attack {
-        name: "a message said to be compressed",
-        connections: 8,
-        per_connection: |stream| Box::pin(once(stream, prefixed(1, 100))),
-    },
-    Attack {
-        name: "transactions nested 10,000 deep",
-        connections: 8,
-        per_connection: |stream| Box::pin(once(stream, unary_call(1, TXN, &nested(10_000)))),
-    },
-    Attack {
-        name: "transactions of 50,000 operations",
-        connections: 8,
-        per_connection: |stream| Box::pin(once(stream, unary_call(1, TXN, &wide(50_000)))),
-    },
-    Attack {
-        name: "values beyond the limit",
-        connections: 8,
-        per_connection: |stream| Box::pin(once(stream, unary_call(1, PUT, &put(3 << 20)))),
-    },
-    Attack {
-        name: "ranges over everything",
-        connections: 4,
-        per_connection: |stream| Box::pin(ranges(stream)),
-    },
-    Attack {
-        name: "answers that nobody takes",
-        connections: 2,
-        per_connection: |stream| Box::pin(stuck_ranges(stream)),
-    },
-    Attack {
-        name: "watches that nobody listens to",
-        connections: 4,
-        per_connection: |stream| Box::pin(watches(stream)),
-    },
-    Attack {
-        name: "leases without end",
-        connections: 4,
-        per_connection: |stream| Box::pin(grants(stream)),
-    },
+    Attack::new("a message said to have 4 GB", 8, |stream| {
+        Box::pin(once(stream, prefixed(0, u32::MAX)))
+    }),
+    Attack::new("a message said to be compressed", 8, |stream| {
+        Box::pin(once(stream, prefixed(1, 100)))
+    }),
+    Attack::new("transactions nested 10,000 deep", 8, |stream| {
+        Box::pin(once(stream, unary_call(1, TXN, &nested(10_000))))
+    }),
+    Attack::new("transactions of 50,000 operations", 8, |stream| {
+        Box::pin(once(stream, unary_call(1, TXN, &wide(50_000))))
+    }),
+    Attack::new("values beyond the limit", 8, |stream| {
+        Box::pin(once(stream, unary_call(1, PUT, &put(3 << 20))))
+    }),
+    Attack::new("ranges over everything", 4, |stream| {
+        Box::pin(ranges(stream))
+    }),
+    Attack::new("answers that nobody takes", 2, |stream| {
+        Box::pin(stuck_ranges(stream))
+    }),
+    Attack::new("watches that nobody listens to", 4, |stream| {
+        Box::pin(watches(stream))
+    }),
+    Attack::new("leases without end", 4, |stream| Box::pin(grants(stream))),
 ];
 
 /// Sends the frames of one call and waits for the call to end.

@@ -13,73 +13,43 @@ use super::Attack;
 const DRIP_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const ATTACKS: &[Attack] = &[
-    Attack {
-        name: "connections that say nothing",
-        connections: 500,
-        per_connection: |stream| Box::pin(read_until_closed(stream)),
-    },
-    Attack {
-        name: "connections that come and go",
-        connections: 50,
-        per_connection: |_stream| Box::pin(async { Ok(()) }),
-    },
-    Attack {
-        name: "noise",
-        connections: 20,
-        per_connection: |stream| Box::pin(noise(stream)),
-    },
-    Attack {
-        name: "headers a few bytes at a time",
-        connections: 500,
-        per_connection: |stream| {
-            Box::pin(drip(
-                stream,
-                "GET /health HTTP/1.1\r\nHost: a\r\n",
-                b"B: c\r\n",
-            ))
-        },
-    },
-    Attack {
-        name: "a body a byte at a time",
-        connections: 500,
-        per_connection: |stream| Box::pin(drip(stream, LONG_BODY, b" ")),
-    },
-    Attack {
-        name: "a header without end",
-        connections: 8,
-        per_connection: |stream| {
-            Box::pin(flood(stream, "GET /health HTTP/1.1\r\nA: ", &[b'a'; 16384]))
-        },
-    },
-    Attack {
-        name: "headers without end",
-        connections: 8,
-        per_connection: |stream| {
-            Box::pin(flood(
-                stream,
-                "GET /health HTTP/1.1\r\n",
-                b"A: b\r\nC: d\r\n",
-            ))
-        },
-    },
-    Attack {
-        name: "a body without end",
-        connections: 8,
-        per_connection: |stream| Box::pin(flood(stream, CHUNKED, b"8\r\n        \r\n")),
-    },
-    Attack {
-        name: "requests whose answers nobody reads",
-        connections: 8,
-        per_connection: |stream| {
-            let request = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
-            Box::pin(flood(stream, "", request))
-        },
-    },
-    Attack {
-        name: "JSON nested 100,000 deep",
-        connections: 8,
-        per_connection: |stream| Box::pin(nested(stream)),
-    },
+    Attack::new("connections that say nothing", 500, |stream| {
+        Box::pin(read_until_closed(stream))
+    }),
+    Attack::new("connections that come and go", 50, |_stream| {
+        Box::pin(async { Ok(()) })
+    }),
+    Attack::new("noise", 20, |stream| Box::pin(noise(stream))),
+    Attack::new("headers a few bytes at a time", 500, |stream| {
+        Box::pin(drip(
+            stream,
+            "GET /health HTTP/1.1\r\nHost: a\r\n",
+            b"B: c\r\n",
+        ))
+    }),
+    Attack::new("a body a byte at a time", 500, |stream| {
+        Box::pin(drip(stream, LONG_BODY, b" "))
+    }),
+    Attack::new("a header without end", 8, |stream| {
+        Box::pin(flood(stream, "GET /health HTTP/1.1\r\nA: ", &[b'a'; 16384]))
+    }),
+    Attack::new("headers without end", 8, |stream| {
+        Box::pin(flood(
+            stream,
+            "GET /health HTTP/1.1\r\n",
+            b"A: b\r\nC: d\r\n",
+        ))
+    }),
+    Attack::new("a body without end", 8, |stream| {
+        Box::pin(flood(stream, CHUNKED, b"8\r\n        \r\n"))
+    }),
+    Attack::new("requests whose answers nobody reads", 8, |stream| {
+        let request = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
+        Box::pin(flood(stream, "", request))
+    }),
+    Attack::new("JSON nested 100,000 deep", 8, |stream| {
+        Box::pin(nested(stream))
+    }),
 ];
 
 const LONG_BODY: &str = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Length: 1000000\r\n\r\n";

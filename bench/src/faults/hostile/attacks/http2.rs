@@ -17,76 +17,46 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const BATCH: usize = 2_000;
 
 pub(super) const ATTACKS: &[Attack] = &[
-    Attack {
-        name: "HTTP/2 that goes on with nothing",
-        connections: 500,
-        per_connection: |stream| Box::pin(silent(stream)),
-    },
-    Attack {
-        name: "rapid reset",
-        connections: 4,
-        per_connection: |stream| Box::pin(rapid_reset(stream)),
-    },
-    Attack {
-        name: "CONTINUATION without end",
-        connections: 4,
-        per_connection: |stream| Box::pin(continuations(stream)),
-    },
-    Attack {
-        name: "SETTINGS without end",
-        connections: 4,
-        per_connection: |stream| {
-            Box::pin(flood(
-                stream,
-                frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 255, 255]),
-            ))
-        },
-    },
-    Attack {
-        name: "PING without end",
-        connections: 4,
-        per_connection: |stream| Box::pin(flood(stream, frame(PING, 0, 0, &[7; 8]))),
-    },
-    Attack {
-        name: "unknown frames without end",
-        connections: 4,
-        per_connection: |stream| Box::pin(flood(stream, frame(UNKNOWN, 0, 0, &[7; 64]))),
-    },
-    Attack {
-        name: "empty DATA without end",
-        connections: 4,
-        per_connection: |stream| Box::pin(empty_data(stream)),
-    },
-    Attack {
-        name: "windows beyond their limit",
-        connections: 4,
-        per_connection: |stream| {
-            Box::pin(flood(
-                stream,
-                frame(WINDOW_UPDATE, 0, 0, &[127, 255, 255, 255]),
-            ))
-        },
-    },
-    Attack {
-        name: "a frame of 16 MiB",
-        connections: 4,
-        per_connection: |stream| Box::pin(huge_frame(stream)),
-    },
-    Attack {
-        name: "a megabyte of headers",
-        connections: 4,
-        per_connection: |stream| Box::pin(many_headers(stream)),
-    },
-    Attack {
-        name: "headers that unpack to 64 MB",
-        connections: 4,
-        per_connection: |stream| Box::pin(header_bomb(stream)),
-    },
-    Attack {
-        name: "calls that are begun only",
-        connections: 4,
-        per_connection: |stream| Box::pin(unfinished_calls(stream)),
-    },
+    Attack::new("HTTP/2 that goes on with nothing", 500, |stream| {
+        Box::pin(silent(stream))
+    }),
+    Attack::new("rapid reset", 4, |stream| Box::pin(rapid_reset(stream))),
+    Attack::new("CONTINUATION without end", 4, |stream| {
+        Box::pin(continuations(stream))
+    }),
+    Attack::new("SETTINGS without end", 4, |stream| {
+        Box::pin(flood(
+            stream,
+            frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 255, 255]),
+        ))
+    }),
+    Attack::new("PING without end", 4, |stream| {
+        Box::pin(flood(stream, frame(PING, 0, 0, &[7; 8])))
+    }),
+    Attack::new("unknown frames without end", 4, |stream| {
+        Box::pin(flood(stream, frame(UNKNOWN, 0, 0, &[7; 64])))
+    }),
+    Attack::new("empty DATA without end", 4, |stream| {
+        Box::pin(empty_data(stream))
+    }),
+    Attack::new("windows beyond their limit", 4, |stream| {
+        Box::pin(flood(
+            stream,
+            frame(WINDOW_UPDATE, 0, 0, &[127, 255, 255, 255]),
+        ))
+    }),
+    Attack::new("a frame of 16 MiB", 4, |stream| {
+        Box::pin(huge_frame(stream))
+    }),
+    Attack::new("a megabyte of headers", 4, |stream| {
+        Box::pin(many_headers(stream))
+    }),
+    Attack::new("headers that unpack to 64 MB", 4, |stream| {
+        Box::pin(header_bomb(stream))
+    }),
+    Attack::new("calls that are begun only", 4, |stream| {
+        Box::pin(unfinished_calls(stream))
+    }),
 ];
 
 async fn silent(mut stream: TcpStream) -> io::Result<()> {

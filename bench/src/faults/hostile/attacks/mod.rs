@@ -55,6 +55,14 @@ pub(super) fn all() -> Vec<Attack> {
 }
 
 impl Attack {
+    const fn new(name: &'static str, connections: usize, per_connection: AttackFn) -> Self {
+        Self {
+            name,
+            connections,
+            per_connection,
+        }
+    }
+
     /// Whether the attack targets the server's TLS port.
     pub(super) fn uses_tls(self) -> bool {
         tls::ATTACKS.iter().any(|attack| attack.name == self.name)

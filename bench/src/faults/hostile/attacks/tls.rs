@@ -12,21 +12,15 @@ use super::{Attack, http1};
 use crate::tls::handshake;
 
 pub(super) const ATTACKS: &[Attack] = &[
-    Attack {
-        name: "TLS handshakes that come and go",
-        connections: 50,
-        per_connection: |stream| Box::pin(async { handshake(stream).await.map(|_| ()) }),
-    },
-    Attack {
-        name: "TLS handshakes that are begun only",
-        connections: 500,
-        per_connection: |stream| Box::pin(stall_handshake(stream)),
-    },
-    Attack {
-        name: "TLS handshakes cut off",
-        connections: 50,
-        per_connection: |stream| Box::pin(abort_handshake(stream)),
-    },
+    Attack::new("TLS handshakes that come and go", 50, |stream| {
+        Box::pin(async { handshake(stream).await.map(|_| ()) })
+    }),
+    Attack::new("TLS handshakes that are begun only", 500, |stream| {
+        Box::pin(stall_handshake(stream))
+    }),
+    Attack::new("TLS handshakes cut off", 50, |stream| {
+        Box::pin(abort_handshake(stream))
+    }),
 ];
 
 /// A recorded `ClientHello`. Replaying it costs the attacker no computation, but the server must

@@ -5,22 +5,23 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb as pb;
 use quorate_sim::history::{CheckStats, History, HistoryError, Operation, Step, write_line};
-use tonic::transport::Channel;
+use quorate_sim_clients::black_box;
+use quorate_sim_clients::history::{Outcome, Request};
+use quorate_sim_clients::kv_clients::send;
+use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
+use quorate_testkit::requests;
+use quorate_testkit::retry::{WAIT_TIMEOUT, until};
 
-use super::load::{self, HistoryRecorder};
-use super::{WriteHistory, WriteLog, watch_from, writes_from_events};
-use quorate_sim_real::retry::{WAIT_TIMEOUT, until};
+use super::write_log::{CHECKED_KEYS, WriteHistory, WriteLog, read_writes};
+use crate::error::Context as _;
 
 /// Runs all checks, and returns a summary or the first violation. All clients must have stopped.
 ///
 /// Each member's write history is compared with `write_log`. Without a `write_log`, the first
 /// member's history is the reference, so the store must not have been compacted. The client history
 /// is saved to `file`, if given.
-pub(crate) async fn check(
+pub(super) async fn check(
     urls: &[String],
     recorder: &HistoryRecorder,
     write_log: Option<&mut WriteLog>,
@@ -28,37 +29,30 @@ pub(crate) async fn check(
 ) -> Result<String, String> {
     // Add a final write, and a read of all keys from each member, to the history. Members are
     // compared at the revision of that write.
-    let mut revision = 0;
+    let record = async |url: &str, request| match send(
+        recorder,
+        u64::MAX,
+        &member_client(url, WAIT_TIMEOUT),
+        request,
+    )
+    .await
+    {
+        Outcome::Answered(response) => Ok(response.revision()),
+        failure => Err(format!("{url}: {failure:?}")),
+    };
+    let revision = record(&urls[0], Request::Put(requests::put("k00", "end"))).await?;
     for url in urls {
-        let mut member = load::connect(url)?;
-        if revision == 0 {
-            let end = load::final_write(recorder, &mut member).await;
-            let end = end.map_err(|status| format!("{url}: {status}"))?;
-            revision = end.answer.as_ref().map_or(0, |response| response.revision);
-            recorder
-                .history
-                .lock()
-                .expect("the lock is not poisoned")
-                .push(end);
-        }
-        let all = load::read_all(recorder, &mut member).await;
-        let all = all.map_err(|status| format!("{url}: {status}"))?;
-        recorder
-            .history
-            .lock()
-            .expect("the lock is not poisoned")
-            .push(all);
+        let all = requests::range(CHECKED_KEYS.0, CHECKED_KEYS.1);
+        record(url, Request::Range(all)).await?;
     }
     let agreed = check_hashes_agree(urls, revision).await?;
+    let first_kept = agreed.compacted.max(0) + 1;
     let log = match write_log {
-        Some(write_log) => {
-            write_log.wait_for_revision(revision).await?;
-            write_log.writes_until(revision)
-        }
-        None => read_write_history(&urls[0], agreed.compacted.max(0) + 1, revision).await?,
+        Some(write_log) => write_log.writes_until(revision).await?,
+        None => read_writes(&urls[0], first_kept, revision).await?,
     };
     for url in urls {
-        let actual = read_write_history(url, agreed.compacted.max(0) + 1, revision).await?;
+        let actual = read_writes(url, first_kept, revision).await?;
         let expected = log.iter().filter(|(at, ..)| *at > agreed.compacted);
         if !actual.iter().eq(expected) {
             return Err(format!(
@@ -66,16 +60,10 @@ pub(crate) async fn check(
             ));
         }
     }
-    let history = History(std::mem::take(
-        &mut *recorder.history.lock().expect("the lock is not poisoned"),
-    ));
+    let history = black_box::history(&recorder.history().calls);
     if let Some(file) = file {
-        let lines: String = history
-            .0
-            .iter()
-            .map(|operation| write_line(operation) + "\n")
-            .collect();
-        std::fs::write(file, lines).map_err(|error| format!("{}: {error}", file.display()))?;
+        let lines: String = history.0.iter().map(|it| write_line(it) + "\n").collect();
+        std::fs::write(file, lines).context(file.display())?;
     }
     check_write_history(&history.0, &log)?;
     let verdict = check_linearizability(&history)?;
@@ -113,21 +101,25 @@ fn check_linearizability(history: &History) -> Result<String, String> {
 
 /// A member's `HashKV` result, which must be the same on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Agreed {
-    pub(crate) hash: u32,
+pub(super) struct Agreed {
+    pub(super) hash: u32,
     /// The compaction revision.
-    pub(crate) compacted: i64,
+    pub(super) compacted: i64,
 }
 
 /// Waits until all members have reached `revision` and have the same compaction revision, then
 /// checks that their hashes are equal.
-pub(crate) async fn check_hashes_agree(urls: &[String], revision: i64) -> Result<Agreed, String> {
+pub(super) async fn check_hashes_agree(urls: &[String], revision: i64) -> Result<Agreed, String> {
     let label = format!("requesting HashKV from all members at revision {revision}");
     let all = until(&label, async || {
         let mut all = Vec::new();
         for url in urls {
-            let at = hash(url, revision).await;
-            all.push(at.map_err(|error| format!("{url}: {error}"))?);
+            let response = member_client(url, WAIT_TIMEOUT).hash_kv(revision).await;
+            let response = response.context(url)?;
+            all.push(Agreed {
+                hash: response.hash,
+                compacted: response.compact_revision,
+            });
         }
         let compacted = all[0].compacted;
         if all.iter().any(|member| member.compacted != compacted) {
@@ -178,51 +170,6 @@ fn check_write_history(history: &[Operation], log: &WriteHistory) -> Result<(), 
         }
     }
     Ok(())
-}
-
-/// Watches a member to read its writes from revision `from` through `until`. There must be a write
-/// at `until`, or the watch times out.
-async fn read_write_history(url: &str, from: i64, until: i64) -> Result<WriteHistory, String> {
-    let mut client: WatchClient<Channel> = WatchClient::connect(url.to_string())
-        .await
-        .map_err(|error| error.to_string())?;
-    let requests = tokio_stream::StreamExt::chain(
-        tokio_stream::once(watch_from(from)),
-        tokio_stream::pending(),
-    );
-    let fail = |status: tonic::Status| format!("{url}: {status}");
-    let mut stream = client.watch(requests).await.map_err(fail)?.into_inner();
-    let mut writes = WriteHistory::new();
-    while writes.last().is_none_or(|(last, ..)| *last < until) {
-        let next = tokio::time::timeout(WAIT_TIMEOUT, stream.message()).await;
-        let response = next
-            .map_err(|_| {
-                format!("{url}: timed out waiting for watch events up to revision {until}")
-            })?
-            .map_err(fail)?;
-        let response = response.ok_or("the watch stream closed unexpectedly")?;
-        if response.canceled {
-            return Err(format!("{url}: {}", response.cancel_reason));
-        }
-        writes.extend(writes_from_events(response.events));
-    }
-    writes.retain(|(at, ..)| *at <= until);
-    Ok(writes)
-}
-
-async fn hash(url: &str, revision: i64) -> Result<Agreed, String> {
-    let mut client = MaintenanceClient::connect(url.to_string())
-        .await
-        .map_err(|error| error.to_string())?;
-    let response = client
-        .hash_kv(pb::HashKvRequest { revision })
-        .await
-        .map_err(|status| status.to_string())?
-        .into_inner();
-    Ok(Agreed {
-        hash: response.hash,
-        compacted: response.compact_revision,
-    })
 }
 
 #[cfg(test)]

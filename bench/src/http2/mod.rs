@@ -5,33 +5,30 @@
 //! HPACK dynamic table and does not decode response headers. Callers recognize a gRPC error as a
 //! stream that ends without a message.
 
+mod calls;
+pub(crate) mod frame;
+
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use prost::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+use crate::error::Context as _;
+pub(crate) use calls::{Call, Pace, decode};
+use frame::{
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, SETTINGS,
+    WINDOW_UPDATE,
+};
+
 const FRAME_HEADER_BYTES: usize = 9;
 const MESSAGE_HEADER_BYTES: usize = 5;
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
-const END_STREAM: u8 = 1;
-const ACK: u8 = 1;
-const END_HEADERS: u8 = 4;
 /// The `RST_STREAM` error code with which a client cancels a call.
 const CANCEL: u32 = 8;
-/// The largest frame payload that every HTTP/2 server must accept.
-const FRAME_MAX: usize = 1 << 14;
 /// The largest flow control window that HTTP/2 allows, and the initial receive window of every
 /// stream. A stream's window is replenished only if its data arrives without other streams in
 /// between.
@@ -87,10 +84,12 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects to `address`. With `keeps_messages` set to false, response payloads are discarded,
     /// which suits callers that only count responses.
-    pub(crate) fn open(address: &str, keeps_messages: bool) -> io::Result<Self> {
-        let socket = TcpStream::connect(address)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(READ_TIMEOUT))?;
+    pub(crate) fn open(address: &str, keeps_messages: bool) -> Result<Self, String> {
+        let socket = TcpStream::connect(address).context(address)?;
+        socket.set_nodelay(true).context(address)?;
+        socket
+            .set_read_timeout(Some(READ_TIMEOUT))
+            .context(address)?;
         let mut connection = Self {
             socket,
             authority: address.to_owned(),
@@ -110,15 +109,15 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Encodes the request headers for calls to `path` with the given gRPC metadata.
-    pub(crate) fn method(&self, path: &str, metadata: &[(&str, &str)]) -> Method {
+    /// Encodes the request headers for calls to a method such as `KV/Put`.
+    pub(crate) fn method(&self, name: &str, metadata: &[(&str, &str)]) -> Method {
         let mut block = vec![0x83, 0x86]; // :method POST, :scheme http
         let mut literal = |name: &[u8], value: &str| {
             block.extend_from_slice(name);
             block.push(u8::try_from(value.len()).expect("header values are short"));
             block.extend_from_slice(value.as_bytes());
         };
-        literal(&[0x04], path);
+        literal(&[0x04], &format!("/etcdserverpb.{name}"));
         literal(&[0x01], &self.authority);
         literal(&[0x0f, 0x10], "application/grpc");
         literal(&[0x00, 2, b't', b'e'], "trailers");
@@ -138,22 +137,20 @@ impl Connection {
         stream
     }
 
-    /// Queues a call with a single request and returns its stream ID. `encode` appends the request
-    /// to the given buffer.
-    pub(crate) fn call(&mut self, method: &Method, encode: impl FnOnce(&mut Vec<u8>)) -> u32 {
+    /// Queues a call with a single request and returns its stream ID.
+    pub(crate) fn call(&mut self, method: &Method, request: &impl Message) -> u32 {
         let stream = self.open_stream(method);
-        self.send(stream, encode, true);
+        self.send(stream, request, true);
         stream
     }
 
-    /// Queues a message on an open stream. `is_final` closes the sending side of the stream.
-    pub(crate) fn send(&mut self, stream: u32, encode: impl FnOnce(&mut Vec<u8>), is_last: bool) {
+    /// Queues a message on an open stream. `is_last` closes the sending side of the stream.
+    pub(crate) fn send(&mut self, stream: u32, request: &impl Message, is_last: bool) {
         let mut message = std::mem::take(&mut self.scratch);
         message.clear();
         message.extend_from_slice(&[0; MESSAGE_HEADER_BYTES]);
-        encode(&mut message);
-        let length = u32::try_from(message.len() - MESSAGE_HEADER_BYTES)
-            .expect("the message length fits in a u32");
+        request.encode(&mut message).expect("a Vec grows as needed");
+        let length = (message.len() - MESSAGE_HEADER_BYTES) as u32;
         assert!(
             length < DEFAULT_WINDOW / 2,
             "a message must fit in half of the default flow control window"
@@ -174,7 +171,7 @@ impl Connection {
     }
 
     /// Whether flow control would let another request be sent immediately.
-    pub(crate) fn has_capacity(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.blocked.is_empty() && self.send_window > 1 << 14
     }
 
@@ -185,7 +182,11 @@ impl Connection {
         &mut self,
         until: Option<Instant>,
         events: &mut Vec<Event>,
-    ) -> io::Result<()> {
+    ) -> Result<(), String> {
+        self.try_exchange(until, events).context(&self.authority)
+    }
+
+    fn try_exchange(&mut self, until: Option<Instant>, events: &mut Vec<Event>) -> io::Result<()> {
         self.socket.write_all(&self.out)?;
         self.out.clear();
         if let Some(until) = until {
@@ -216,21 +217,13 @@ impl Connection {
     }
 
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        let length = u32::try_from(payload.len()).expect("the frame length fits in a u32");
-        self.out.extend_from_slice(&length.to_be_bytes()[1..]);
-        self.out.extend_from_slice(&[kind, flags]);
-        self.out.extend_from_slice(&stream.to_be_bytes());
-        self.out.extend_from_slice(payload);
+        frame::put_frame(&mut self.out, kind, flags, stream, payload);
     }
 
     fn send_preface(&mut self) {
-        self.out.extend_from_slice(PREFACE);
-        let mut settings = Vec::new();
-        for (name, value) in [(1u16, 0u32), (2, 0), (4, WINDOW_MAX)] {
-            settings.extend_from_slice(&name.to_be_bytes());
-            settings.extend_from_slice(&value.to_be_bytes());
-        }
-        self.frame(SETTINGS, 0, 0, &settings);
+        // No HPACK table, no server push, and the largest stream window.
+        self.out
+            .extend(frame::preface(&[(1, 0), (2, 0), (4, WINDOW_MAX)]));
         let more = WINDOW_MAX - DEFAULT_WINDOW;
         self.frame(WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
     }
@@ -250,13 +243,8 @@ impl Connection {
     }
 
     fn send_frames(&mut self, stream: u32, message: &[u8], is_last: bool) {
-        self.send_window -=
-            i64::try_from(message.len()).expect("the message length fits in an i64");
-        let mut frames = message.chunks(FRAME_MAX).peekable();
-        while let Some(frame) = frames.next() {
-            let ends = is_last && frames.peek().is_none();
-            self.frame(DATA, if ends { END_STREAM } else { 0 }, stream, frame);
-        }
+        self.send_window -= message.len() as i64;
+        frame::put_data(&mut self.out, stream, message, is_last);
     }
 
     /// Handles every complete frame in `bytes`, and returns the number of bytes consumed.
@@ -287,18 +275,12 @@ impl Connection {
     ) -> io::Result<()> {
         match kind {
             DATA => {
-                self.replenish_window(
-                    stream,
-                    u32::try_from(payload.len()).expect("the frame length fits in a u32"),
-                );
+                self.replenish_window(stream, payload.len() as u32);
                 if self.keeps_messages {
                     self.reassemble_messages(stream, payload, events);
                 } else if payload.len() >= MESSAGE_HEADER_BYTES {
-                    let event_kind = EventKind::Message(Bytes::new());
-                    events.push(Event {
-                        stream,
-                        kind: event_kind,
-                    });
+                    let kind = EventKind::Message(Bytes::new());
+                    events.push(Event { stream, kind });
                 }
             }
             SETTINGS if flags & ACK == 0 => self.frame(SETTINGS, ACK, 0, &[]),
@@ -314,11 +296,8 @@ impl Connection {
         let ends = matches!(kind, DATA | HEADERS | CONTINUATION) && flags & END_STREAM != 0;
         if ends || kind == RST_STREAM {
             self.partial.remove(&stream);
-            let event_kind = EventKind::End;
-            events.push(Event {
-                stream,
-                kind: event_kind,
-            });
+            let kind = EventKind::End;
+            events.push(Event { stream, kind });
         }
         Ok(())
     }
@@ -355,11 +334,8 @@ impl Connection {
             if buffered.len() == end {
                 let message =
                     Bytes::from(std::mem::take(&mut buffered)).slice(MESSAGE_HEADER_BYTES..);
-                let event_kind = EventKind::Message(message);
-                events.push(Event {
-                    stream,
-                    kind: event_kind,
-                });
+                let kind = EventKind::Message(message);
+                events.push(Event { stream, kind });
             }
         }
         if !buffered.is_empty() {
@@ -440,10 +416,10 @@ mod tests {
     #[test]
     fn exhausted_window_queues_messages_in_order() {
         let (_listener, mut connection) = connection();
-        let method = connection.method("/a/b", &[("hasleader", "true")]);
+        let method = connection.method("a/b", &[("hasleader", "true")]);
         let value = vec![b'v'; 20_000];
         for _ in 0..4 {
-            connection.call(&method, |out| out.extend_from_slice(&value));
+            connection.call(&method, &value);
         }
         assert_eq!(
             connection.blocked.len(),
@@ -460,7 +436,7 @@ mod tests {
         assert!(connection.blocked.is_empty());
         // The output holds two DATA frames for stream 7, and the second ends the stream.
         assert_eq!(connection.out[3..9], [DATA, 0, 0, 0, 0, 7]);
-        let second = FRAME_HEADER_BYTES + FRAME_MAX;
+        let second = FRAME_HEADER_BYTES + (1 << 14);
         assert_eq!(
             connection.out[second + 3..second + 9],
             [DATA, END_STREAM, 0, 0, 0, 7]
