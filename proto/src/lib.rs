@@ -4,6 +4,25 @@
 //! This crate defines only field numbers and encodings. It does no I/O and no request validation.
 //! Framing, checksums and service stubs live in higher layers.
 //!
+//! # Example
+//!
+//! Encode a put as the payload of a Raft entry, then decode it:
+//!
+//! ```
+//! use quorate_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+//! use quorate_proto::{decode, encode_entry};
+//!
+//! let put = PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+//! let request = InternalRaftRequest { put: Some(put), ..Default::default() };
+//!
+//! let payload = encode_entry(request.clone());
+//! assert_eq!(payload, b"\x22\x06\x0a\x01k\x12\x01v");
+//! assert_eq!(decode::<InternalRaftRequest>(payload)?, request);
+//! # Ok::<(), quorate_proto::read::ReadError>(())
+//! ```
+//!
+//! # Wire compatibility
+//!
 //! Field presence follows these rules, so that the output is byte-identical to etcd 3.7's:
 //!
 //! ```text
@@ -17,15 +36,6 @@
 //! and unknown fields are skipped. Use [`decode`] for external input; it matches Go's decoder,
 //! which is more permissive than prost. prost's enum getters, such as `entry.r#type()`, map an
 //! unknown number to zero, so use `kind()` to detect unknown values.
-//!
-//! ```
-//! use bytes::Bytes;
-//! use prost::Message;
-//! use quorate_proto::mvccpb::KeyValue;
-//!
-//! let kv = KeyValue { key: Bytes::from_static(b"foo"), mod_revision: 3, ..KeyValue::default() };
-//! assert_eq!(kv.encode_to_vec(), b"\x0a\x03foo\x18\x03");
-//! ```
 
 #![forbid(unsafe_code)]
 
