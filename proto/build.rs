@@ -11,6 +11,7 @@ use std::fmt::{self, Write as _};
 use std::fs;
 use std::path::PathBuf;
 
+use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
@@ -44,11 +45,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut descriptors = compiler.file_descriptor_set();
     for file in &mut descriptors.file {
-        for field in file
-            .message_type
-            .iter_mut()
-            .flat_map(|message| &mut message.field)
-        {
+        let messages = file.message_type.iter_mut();
+        for field in messages.flat_map(|message| &mut message.field) {
             if let Some(name) = field.name.as_mut() {
                 // prost would turn `peerURLs` into `peer_ur_ls`. Renaming is safe, because the wire
                 // format has no field names.
@@ -80,11 +78,8 @@ fn generate_field_impls(descriptors: &FileDescriptorSet) -> Result<String, fmt::
 }
 
 fn write_message(code: &mut String, path: &str, message: &DescriptorProto) -> fmt::Result {
-    writeln!(
-        code,
-        "impl Fields for {path}::{} {{",
-        type_name(message.name())
-    )?;
+    let name = message.name().to_upper_camel_case();
+    writeln!(code, "impl Fields for {path}::{name} {{")?;
     if !message.field.is_empty() {
         writeln!(code, "fn wire(tag: u32) -> Wire {{ match tag {{")?;
         for field in &message.field {
@@ -104,12 +99,8 @@ fn write_message(code: &mut String, path: &str, message: &DescriptorProto) -> fm
             "fn merge_message(&mut self, tag: u32, bytes: Bytes, levels: u32) -> Result<(), Trouble> {{ match tag {{"
         )?;
         for field in messages {
-            writeln!(
-                code,
-                "{} => {},",
-                field.number(),
-                merge_expression(path, message, field)
-            )?;
+            let merge = merge_expression(path, message, field);
+            writeln!(code, "{} => {merge},", field.number())?;
         }
         writeln!(code, "_ => Err(Trouble::Malformed), }} }}")?;
     }
@@ -134,15 +125,12 @@ fn wire_kind(field: &FieldDescriptorProto) -> &'static str {
 
 /// Generates the expression that merges a message-typed field.
 fn merge_expression(path: &str, message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
-    let name = snake_case(field.name());
+    let name = field.name().to_snake_case();
     if let Some(oneof) = field.oneof_index {
         let oneof = message.oneof_decl[oneof as usize].name();
-        let variant = format!(
-            "{path}::{}::{}::{}",
-            snake_case(message.name()),
-            camel_case(oneof),
-            camel_case(&name)
-        );
+        let module = message.name().to_snake_case();
+        let (enum_name, case) = (oneof.to_upper_camel_case(), name.to_upper_camel_case());
+        let variant = format!("{path}::{module}::{enum_name}::{case}");
         return format!(
             "{{ if !matches!(self.{oneof}, Some({variant}(_))) {{ self.{oneof} = Some({variant}(Default::default())); }} \
              match &mut self.{oneof} {{ Some({variant}(inner)) => merge(inner, bytes, levels), _ => Err(Trouble::Malformed) }} }}"
@@ -155,45 +143,4 @@ fn merge_expression(path: &str, message: &DescriptorProto, field: &FieldDescript
             format!("merge(self.{name}.get_or_insert_default(), bytes, levels)")
         }
     }
-}
-
-/// Converts `RequestOp` to `request_op`, as prost does for field and module names.
-fn snake_case(name: &str) -> String {
-    let mut snake_case = String::new();
-    for letter in name.chars() {
-        if letter.is_uppercase() && !snake_case.is_empty() {
-            snake_case.push('_');
-        }
-        snake_case.extend(letter.to_lowercase());
-    }
-    snake_case
-}
-
-/// Converts `request_txn` to `RequestTxn`.
-fn camel_case(name: &str) -> String {
-    let mut words = String::new();
-    for word in name.split('_') {
-        let mut letters = word.chars();
-        words.extend(letters.next().into_iter().flat_map(char::to_uppercase));
-        words.push_str(letters.as_str());
-    }
-    words
-}
-
-/// Converts `HashKVRequest` to `HashKvRequest`, as prost does for type names.
-fn type_name(name: &str) -> String {
-    let letters: Vec<char> = name.chars().collect();
-    let is_capital = |index: usize| {
-        letters
-            .get(index)
-            .is_some_and(|letter| !letter.is_lowercase())
-    };
-    let spell = |(index, letter): (usize, &char)| {
-        if index > 0 && is_capital(index - 1) && is_capital(index + 1) {
-            letter.to_ascii_lowercase()
-        } else {
-            *letter
-        }
-    };
-    letters.iter().enumerate().map(spell).collect()
 }
