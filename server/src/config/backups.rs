@@ -33,12 +33,10 @@ impl Backups {
         }
         let target =
             BackupTarget::open(&address).map_err(|error| format!("--backup-dir {error}"))?;
-        let snapshot_interval = positive(settings.duration("backup-image-interval"));
-        let snapshot_interval =
-            snapshot_interval.filter(|interval| *interval >= SNAPSHOT_INTERVAL_MIN);
-        let Some(snapshot_interval) = snapshot_interval else {
+        let snapshot_interval = settings.duration_or_zero("backup-image-interval");
+        if snapshot_interval < SNAPSHOT_INTERVAL_MIN {
             return Err("--backup-image-interval must be at least 1m".into());
-        };
+        }
         let retention = settings.duration("backup-retention");
         if retention < 0 {
             return Err("--backup-retention must not be negative".into());
@@ -54,18 +52,12 @@ impl Backups {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Outcome, parse};
     use super::*;
-
-    fn parsed(line: &str, variables: &[(&str, &str)]) -> Outcome {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let variables: Vec<_> = variables.iter().map(owned).collect();
-        parse(&arguments, &variables)
-    }
+    use crate::config::Outcome;
+    use crate::config::testing::{outcome, rejection};
 
     fn parse_backups(line: &str, variables: &[(&str, &str)]) -> Option<Backups> {
-        match parsed(line, variables) {
+        match outcome(line, variables) {
             Outcome::Run(config) => config.backups,
             other => panic!("{line}: {other:?}"),
         }
@@ -101,10 +93,7 @@ mod tests {
                 "--backup-retention must not be negative",
             ),
         ] {
-            let Outcome::Refused(refusal) = parsed(line, &[]) else {
-                panic!("{line} was accepted");
-            };
-            assert_eq!(refusal.error.0, problem);
+            assert_eq!(rejection(line, &[]).error.0, problem);
         }
     }
 }

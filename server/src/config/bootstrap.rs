@@ -8,7 +8,7 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::wal::Metadata;
 
-use super::url::{parse_cluster, sort, texts};
+use super::url::{has_duplicate_url, parse_cluster, sort, texts};
 use super::{Config, ConfigError, Notice, Scheme, Url};
 
 /// The default flag values that `advertise_default_host` replaces, using the host's address and the
@@ -66,10 +66,8 @@ impl Config {
             if let Some(port) = client_port {
                 self.advertise_client_urls[0] = Url::at(Scheme::Http, &host, port);
             }
-            self.notices.push(Notice::info(
-                "detected default host for advertise",
-                vec![("host", host)],
-            ));
+            self.notices
+                .push(Notice::info("detected default host for advertise").with("host", host));
         }
         if self.name != "default" && self.initial_cluster == CLUSTER_DEFAULT {
             self.initial_cluster = self.initial_cluster_entry();
@@ -105,9 +103,6 @@ impl Config {
     ///
     /// # Errors
     /// Returns etcd's error message if the validation fails.
-    ///
-    /// # Panics
-    /// Never panics, because the validation ensures that this member is listed.
     pub fn initial_members(&self) -> Result<(Vec<MemberRecord>, Metadata), ConfigError> {
         let cluster = self.check_bootstrap(resolve)?;
         let members: Vec<_> = cluster
@@ -249,24 +244,17 @@ fn check_equivalent_urls(
         let found = right_resolved.iter().position(|(other, addresses)| {
             *other == scheme && !addresses.is_disjoint(&left_addresses)
         });
-        match found {
-            Some(found) => right_resolved.remove(found),
-            None => {
-                return Err(format!(
-                    "resolved urls: {:?} != {:?}",
-                    texts(left),
-                    texts(right)
-                ));
-            }
+        let Some(found) = found else {
+            let (left, right) = (texts(left), texts(right));
+            return Err(format!("resolved urls: {left:?} != {right:?}"));
         };
+        right_resolved.remove(found);
     }
     Ok(())
 }
 
 fn check_unique(cluster: &BTreeMap<String, Vec<Url>>) -> Result<(), ConfigError> {
-    let mut seen = BTreeSet::new();
-    let mut all = cluster.values().flatten().map(Url::to_string);
-    if all.all(|url| seen.insert(url)) {
+    if !has_duplicate_url(cluster) {
         return Ok(());
     }
     let mut entries: Vec<_> = cluster
@@ -274,8 +262,5 @@ fn check_unique(cluster: &BTreeMap<String, Vec<Url>>) -> Result<(), ConfigError>
         .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
         .collect();
     entries.sort();
-    Err(ConfigError(format!(
-        "initial cluster {} has duplicate url",
-        entries.join(",")
-    )))
+    Err(format!("initial cluster {} has duplicate url", entries.join(",")).into())
 }

@@ -41,7 +41,7 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
     check_cluster(settings)?;
     check_raft_timing(settings)?;
     check_advertised(settings, origin)?;
-    check_compaction(settings)?;
+    retention(settings)?;
     check_tracing_and_gates(settings)?;
     if settings.duration("compact-hash-check-time") <= 0 {
         let given = duration::format_nanos(settings.duration("compact-hash-check-time"));
@@ -59,11 +59,10 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
         }
     }
     if settings.text("name") == "default" {
-        notices.push(Notice::warn(
-            "it isn't recommended to use default name, please set a value for --name. Note that etcd might run into \
-             issue when multiple members have the same default name",
-            vec![("name", "default".to_owned())],
-        ));
+        let message = "it isn't recommended to use default name, please set a value for --name. \
+                       Note that etcd might run into issue when multiple members have the same \
+                       default name";
+        notices.push(Notice::warn(message).with("name", "default"));
     }
     check_tls(settings)?;
     check_supported(settings, &mut notices)?;
@@ -78,7 +77,7 @@ fn check_urls(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Conf
     if settings.urls("listen-client-http-urls").is_empty() {
         let message =
             "Running http and grpc server on single port. This is not recommended for production.";
-        notices.push(Notice::warn(message, Vec::new()));
+        notices.push(Notice::warn(message));
     }
     check_bindable(&settings.urls("listen-metrics-urls"))?;
     check_reachable(&settings.urls("initial-advertise-peer-urls")).map_err(|reason| {
@@ -97,20 +96,16 @@ fn check_urls(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Conf
 
 /// Checks that each TCP listen URL has an IP address or `localhost` as its host.
 fn check_bindable(urls: &[Url]) -> Result<(), ConfigError> {
-    match urls
-        .iter()
-        .find(|url| !url.scheme.is_unix() && url.host != "localhost" && url.ip().is_none())
-    {
+    let mut tcp_urls = urls.iter().filter(|url| !url.scheme.is_unix());
+    match tcp_urls.find(|url| url.host != "localhost" && url.ip().is_none()) {
         Some(url) => Err(format!("expected IP in URL for binding ({url})").into()),
         None => Ok(()),
     }
 }
 
 fn check_reachable(urls: &[Url]) -> Result<(), String> {
-    match urls
-        .iter()
-        .find(|url| !url.scheme.is_unix() && url.host.is_empty())
-    {
+    let mut tcp_urls = urls.iter().filter(|url| !url.scheme.is_unix());
+    match tcp_urls.find(|url| url.host.is_empty()) {
         Some(url) => Err(format!("unexpected empty host ({url})")),
         None => Ok(()),
     }
@@ -121,12 +116,8 @@ fn check_cluster(settings: &Settings) -> Result<(), ConfigError> {
     let by_dns = !settings.text("discovery-srv").is_empty();
     // `--initial-cluster` conflicts with discovery only if it is set explicitly.
     let given = settings.is_set("initial-cluster") && !settings.text("initial-cluster").is_empty();
-    if [given, by_dns, !endpoints.is_empty()]
-        .into_iter()
-        .filter(|is_set| *is_set)
-        .count()
-        > 1
-    {
+    let sources = [given, by_dns, !endpoints.is_empty()];
+    if sources.into_iter().filter(|is_set| *is_set).count() > 1 {
         return Err(
             "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
                     \"discovery-endpoints\" or \"discovery-srv\""
@@ -177,23 +168,16 @@ fn check_advertised(settings: &Settings, origin: Origin) -> Result<(), ConfigErr
                 .into(),
         );
     }
-    for (flag, urls) in [
-        ("listen-peer-urls", settings.urls("listen-peer-urls")),
-        ("listen-client-urls", settings.urls("listen-client-urls")),
-        (
-            "initial-advertise-peer-urls",
-            settings.urls("initial-advertise-peer-urls"),
-        ),
+    for flag in [
+        "listen-peer-urls",
+        "listen-client-urls",
+        "initial-advertise-peer-urls",
     ] {
-        if urls.is_empty() {
+        if settings.urls(flag).is_empty() {
             return Err(format!("--{flag} must not be empty").into());
         }
     }
     Ok(())
-}
-
-fn check_compaction(settings: &Settings) -> Result<(), ConfigError> {
-    retention(settings).map(drop)
 }
 
 /// Parses the auto-compaction flags. A plain number means hours or revisions, depending on the
@@ -261,10 +245,8 @@ fn check_tls(settings: &Settings) -> Result<(), ConfigError> {
             (version_index, _) => Ok(version_index),
         }
     };
-    let (min, max) = (
-        version_index("tls-min-version")?,
-        version_index("tls-max-version")?,
-    );
+    let min = version_index("tls-min-version")?;
+    let max = version_index("tls-max-version")?;
     if let (Some(min), Some(max)) = (min, max)
         && min > max
     {
@@ -287,33 +269,22 @@ fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
     let no_certificate =
         settings.text("cert-file").is_empty() && settings.text("key-file").is_empty();
     let lacks_tls = no_certificate && !settings.bool("auto-tls");
-    if lacks_tls
-        && let Some(url) = client_urls
-            .iter()
-            .chain(&http_urls)
-            .find(|url| url.scheme.is_tls())
-    {
+    let is_tls = |url: &&Url| url.scheme.is_tls();
+    if lacks_tls && let Some(url) = client_urls.iter().chain(&http_urls).find(is_tls) {
         return Err(format!(
             "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
         )
         .into());
     }
-    if let Some(url) = http_urls.iter().find(|url| {
-        client_urls
-            .iter()
-            .any(|other| other.address() == url.address())
-    }) {
+    let is_shared = |url: &&Url| client_urls.iter().any(|it| it.address() == url.address());
+    if let Some(url) = http_urls.iter().find(is_shared) {
         return Err(format!(
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
         )
         .into());
     }
-    if lacks_tls
-        && settings
-            .urls("listen-metrics-urls")
-            .iter()
-            .any(|url| url.scheme.is_tls())
-    {
+    let metrics_urls = settings.urls("listen-metrics-urls");
+    if lacks_tls && metrics_urls.iter().any(|url| url.scheme.is_tls()) {
         return Err(
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url"
                 .into(),
@@ -343,7 +314,7 @@ const DEPRECATED: [(&str, &str); 2] = [
 fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     for flag in settings.set_flags() {
         if let Some((_, message)) = DEPRECATED.iter().find(|(name, _)| *name == flag.name) {
-            notices.push(Notice::warn(message, Vec::new()));
+            notices.push(Notice::warn(message));
         }
         match flag.support {
             Support::NotYet if settings.is_changed(flag) => {
@@ -351,30 +322,21 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
             }
             // Use etcd's log message, because tools search for it.
             Support::NoEffect(reason) if flag.name == DEFRAG_THRESHOLD_FLAG => {
-                notices.push(Notice::info(
-                    "Skipping defragmentation",
-                    vec![("reason", reason.to_owned())],
-                ))
+                notices.push(Notice::info("Skipping defragmentation").with("reason", reason))
             }
-            Support::NoEffect(reason) if settings.is_changed(flag) => notices.push(Notice::warn(
-                "flag has no effect",
-                vec![
-                    ("flag", format!("--{}", flag.name)),
-                    ("reason", reason.to_owned()),
-                ],
-            )),
-            Support::Obsolete => notices.push(Notice::warn(
-                "flag is no longer supported - ignoring",
-                vec![("flag-name", flag.name.to_owned())],
-            )),
+            Support::NoEffect(reason) if settings.is_changed(flag) => notices.push(
+                Notice::warn("flag has no effect")
+                    .with("flag", format!("--{}", flag.name))
+                    .with("reason", reason),
+            ),
+            Support::Obsolete => notices.push(
+                Notice::warn("flag is no longer supported - ignoring").with("flag-name", flag.name),
+            ),
             Support::Works | Support::NotYet | Support::NoEffect(_) => {}
         }
     }
-    if let Some(gate) = settings
-        .gates()
-        .changed()
-        .find(|gate| gate.support == Support::NotYet)
-    {
+    let gates = settings.gates();
+    if let Some(gate) = gates.changed().find(|gate| gate.support == Support::NotYet) {
         return Err(format!("feature gate {} is not supported yet", gate.name).into());
     }
     Ok(())
@@ -399,28 +361,18 @@ pub(super) fn check_file_descriptors(limit: Option<u64>) -> Result<(), ConfigErr
 fn warn_about_sizes(settings: &Settings, notices: &mut Vec<Notice>) {
     let request_bytes = settings.unsigned("max-request-bytes");
     if request_bytes > REQUEST_BYTES_RECOMMENDED {
-        notices.push(Notice::warn(
-            "exceeded recommended request limit",
-            vec![
-                ("max-request-bytes", request_bytes.to_string()),
-                (
-                    "recommended-request-bytes",
-                    REQUEST_BYTES_RECOMMENDED.to_string(),
-                ),
-            ],
-        ));
+        notices.push(
+            Notice::warn("exceeded recommended request limit")
+                .with("max-request-bytes", request_bytes)
+                .with("recommended-request-bytes", REQUEST_BYTES_RECOMMENDED),
+        );
     }
     let quota_bytes = settings.signed("quota-backend-bytes");
     if quota_bytes > QUOTA_BYTES_RECOMMENDED {
-        notices.push(Notice::warn(
-            "quota exceeds the maximum value",
-            vec![
-                ("quota-size-bytes", quota_bytes.to_string()),
-                (
-                    "quota-maximum-size-bytes",
-                    QUOTA_BYTES_RECOMMENDED.to_string(),
-                ),
-            ],
-        ));
+        notices.push(
+            Notice::warn("quota exceeds the maximum value")
+                .with("quota-size-bytes", quota_bytes)
+                .with("quota-maximum-size-bytes", QUOTA_BYTES_RECOMMENDED),
+        );
     }
 }

@@ -5,7 +5,7 @@
 //! positional argument.
 
 use super::flags::{Kind, find};
-use super::legacy::{LegacyFlag, find_legacy};
+use super::legacy::find_legacy;
 use super::settings::Settings;
 
 /// The result of parsing the command line.
@@ -26,11 +26,10 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         if argument == "--" {
-            return Ok(rest
-                .next()
-                .map_or(CommandLine::Flags(settings), |positional| {
-                    CommandLine::Positional(positional.clone())
-                }));
+            return Ok(match rest.next() {
+                Some(positional) => CommandLine::Positional(positional.clone()),
+                None => CommandLine::Flags(settings),
+            });
         }
         let Some(body) = argument.strip_prefix('-').filter(|body| !body.is_empty()) else {
             return Ok(CommandLine::Positional(argument.clone()));
@@ -48,53 +47,34 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
             }
             let unknown = || format!("flag provided but not defined: -{name}");
             let legacy = find_legacy(name).ok_or_else(unknown)?;
-            set_legacy(legacy, given, &mut rest, &mut settings)?.ok_or_else(unknown)?;
+            let text = take_value(name, legacy.is_bool(), given, &mut rest)?;
+            // A value that requests a removed feature is reported like an unknown flag.
+            let value = legacy.parse(text).ok_or_else(unknown)?;
+            let value = value.map_err(|reason| invalid_value_message(name, text, &reason))?;
+            settings.set_legacy(legacy, value);
             continue;
         };
-        let set = match (flag.kind, given) {
-            (Kind::Bool, given) => settings
-                .set(flag, given.unwrap_or("true"))
-                .map_err(|reason| {
-                    format!(
-                        "invalid boolean value {:?} for -{name}: {reason}",
-                        given.unwrap_or("true")
-                    )
-                }),
-            (Kind::Obsolete, given) => settings.set(flag, given.unwrap_or("true")),
-            (_, given) => {
-                let value = given.or_else(|| rest.next().map(String::as_str));
-                let value = value.ok_or_else(|| format!("flag needs an argument: -{name}"))?;
-                settings
-                    .set(flag, value)
-                    .map_err(|reason| invalid_value_message(name, value, &reason))
-            }
-        };
-        set?;
+        let is_bool = matches!(flag.kind, Kind::Bool | Kind::Obsolete);
+        let value = take_value(name, is_bool, given, &mut rest)?;
+        settings.set(flag, value).map_err(|reason| match is_bool {
+            true => format!("invalid boolean value {value:?} for -{name}: {reason}"),
+            false => invalid_value_message(name, value, &reason),
+        })?;
     }
     Ok(CommandLine::Flags(settings))
 }
 
-/// Sets a legacy flag from an older etcd version. Returns `None` if the value requests a feature
-/// that has been removed.
-fn set_legacy(
-    legacy: &'static LegacyFlag,
-    given: Option<&str>,
-    rest: &mut std::slice::Iter<'_, String>,
-    settings: &mut Settings,
-) -> Result<Option<()>, String> {
-    let name = legacy.name;
-    let value = match given {
-        None if legacy.is_bool() => Some("true"),
-        None => rest.next().map(String::as_str),
-        given => given,
-    };
-    let text = value.ok_or_else(|| format!("flag needs an argument: -{name}"))?;
-    let Some(value) = legacy.parse(text) else {
-        return Ok(None);
-    };
-    let value = value.map_err(|reason| invalid_value_message(name, text, &reason))?;
-    settings.set_legacy(legacy, value);
-    Ok(Some(()))
+/// Returns the value of a flag: the text `given` after `=`, or else `true` for a boolean flag and
+/// the next argument for any other flag.
+fn take_value<'a>(
+    name: &str,
+    is_bool: bool,
+    given: Option<&'a str>,
+    rest: &mut std::slice::Iter<'a, String>,
+) -> Result<&'a str, String> {
+    let value = given.or(is_bool.then_some("true"));
+    let value = value.or_else(|| rest.next().map(String::as_str));
+    value.ok_or_else(|| format!("flag needs an argument: -{name}"))
 }
 
 /// Formats Go's error for an invalid flag value. For `--v2-deprecation`, etcd repeats the rejected
@@ -111,17 +91,7 @@ fn invalid_value_message(name: &str, value: &str, reason: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn arguments(line: &str) -> Vec<String> {
-        line.split_whitespace().map(str::to_owned).collect()
-    }
-
-    fn flags(line: &str) -> Settings {
-        match parse(&arguments(line)).unwrap() {
-            CommandLine::Flags(settings) => settings,
-            other => panic!("{line}: {other:?}"),
-        }
-    }
+    use crate::config::testing::{arguments, flags};
 
     #[test]
     fn flags_take_one_dash_or_two_and_the_last_one_wins() {
@@ -219,19 +189,11 @@ mod tests {
 
     #[test]
     fn first_positional_argument_ends_flag_parsing() {
+        let parse = |line| parse(&arguments(line)).unwrap();
         for line in ["foo --nosuch", "--name=a foo", "- --nosuch", "-- foo"] {
-            assert!(
-                matches!(parse(&arguments(line)), Ok(CommandLine::Positional(_))),
-                "{line}"
-            );
+            assert!(matches!(parse(line), CommandLine::Positional(_)), "{line}");
         }
-        assert!(matches!(
-            parse(&arguments("--name=a --")),
-            Ok(CommandLine::Flags(_))
-        ));
-        assert!(matches!(
-            parse(&arguments("-h --nosuch")),
-            Ok(CommandLine::Help)
-        ));
+        assert!(matches!(parse("--name=a --"), CommandLine::Flags(_)));
+        assert!(matches!(parse("-h --nosuch"), CommandLine::Help));
     }
 }

@@ -47,22 +47,6 @@ fn table(title: &str, differences: impl Iterator<Item = (String, Support)>) -> S
     table
 }
 
-fn flags_table() -> String {
-    let flags = FLAGS.iter();
-    table(
-        "flag",
-        flags.map(|flag| (format!("`--{}`", flag.name), flag.support)),
-    )
-}
-
-fn gates_table() -> String {
-    let gates = GATES.iter();
-    table(
-        "gate",
-        gates.map(|gate| (format!("`{}`", gate.name), gate.support)),
-    )
-}
-
 /// Returns `page` with `table` between the `<!-- name -->` and `<!-- end -->` markers.
 fn with_table(page: &str, name: &str, table: &str) -> String {
     let start = format!("<!-- {name} -->\n");
@@ -80,18 +64,19 @@ fn with_table(page: &str, name: &str, table: &str) -> String {
 fn compatibility_tables_match_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
     let page = std::fs::read_to_string(&path).unwrap();
-    let expected = with_table(
-        &with_table(&page, "flags", &flags_table()),
-        "gates",
-        &gates_table(),
-    );
+    let flags = FLAGS
+        .iter()
+        .map(|it| (format!("`--{}`", it.name), it.support));
+    let gates = GATES
+        .iter()
+        .map(|it| (format!("`{}`", it.name), it.support));
+    let expected = with_table(&page, "flags", &table("flag", flags));
+    let expected = with_table(&expected, "gates", &table("gate", gates));
     if std::env::var_os("REWRITE").is_some() {
         std::fs::write(&path, &expected).unwrap();
+    } else {
+        assert!(page == expected, "{}: run with REWRITE=1", path.display());
     }
-    assert!(
-        page == expected || std::env::var_os("REWRITE").is_some(),
-        "docs/reference/compatibility.md: run with REWRITE=1"
-    );
 }
 
 fn systemd_example_path(name: &str) -> std::path::PathBuf {

@@ -44,11 +44,9 @@ pub(super) fn value_of<'a>(
     match found.find(|(_, value)| *value != first.1) {
         None => Ok(Some(first)),
         Some(other) => {
-            let mut names = [first.0, other.0];
-            names.sort_unstable();
+            let (a, b) = (first.0.min(other.0), first.0.max(other.0));
             Err(format!(
-                "environment variables {} and {} are set to different values",
-                names[0], names[1]
+                "environment variables {a} and {b} are set to different values"
             ))
         }
     }
@@ -75,13 +73,11 @@ pub(super) fn apply(
         match value_of(environment, flag.name) {
             Ok(None) => {}
             Ok(Some((name, value))) => match settings.set(flag, value) {
-                Ok(()) => notices.push(Notice::info(
-                    "recognized and used environment variable",
-                    vec![
-                        ("variable-name", name.to_owned()),
-                        ("variable-value", redact(name, value).to_owned()),
-                    ],
-                )),
+                Ok(()) => notices.push(
+                    Notice::info("recognized and used environment variable")
+                        .with("variable-name", name)
+                        .with("variable-value", redact(name, value)),
+                ),
                 Err(reason) => {
                     result = Err(EnvironmentError::Value(format!(
                         "invalid value {value:?} for {name}: {reason}"
@@ -112,10 +108,10 @@ pub(super) fn apply(
         }
         if flag.is_none() || value.is_empty() {
             let text = format!("{name}={}", redact(name, value));
-            notices.push(Notice::warn(
-                "unrecognized environment variable",
-                vec![("environment-variable", text)],
-            ));
+            notices.push(
+                Notice::warn("unrecognized environment variable")
+                    .with("environment-variable", text),
+            );
         }
     }
     result
@@ -132,94 +128,60 @@ fn redact<'a>(name: &str, value: &'a str) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::command_line::{self, CommandLine};
-    use super::super::notice::NoticeLevel;
     use super::*;
+    use crate::config::NoticeLevel;
+    use crate::config::testing::{flags, variables};
 
-    fn flags(line: &str) -> Settings {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        match command_line::parse(&arguments) {
-            Ok(CommandLine::Flags(settings)) => settings,
-            other => panic!("{line}: {other:?}"),
-        }
-    }
-
-    fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        pairs
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-            .collect()
+    /// Applies `environment` on top of the command line `line`.
+    fn applied(
+        line: &str,
+        environment: &[(&str, &str)],
+    ) -> Result<(Settings, Vec<Notice>), EnvironmentError> {
+        let (mut settings, mut notices) = (flags(line), Vec::new());
+        apply(&mut settings, &variables(environment), &mut notices)?;
+        Ok((settings, notices))
     }
 
     #[test]
     fn both_prefixes_set_a_flag_and_must_agree() {
-        let mut notices = Vec::new();
-        let mut settings = flags("--data-dir=d");
-        let environment = variables(&[
+        let environment = [
             ("ETCD_NAME", "a"),
             ("QUORATE_NAME", "a"),
             ("QUORATE_MAX_TXN_OPS", "7"),
             ("PATH", "x"),
-        ]);
-        apply(&mut settings, &environment, &mut notices).unwrap();
-        assert_eq!(
-            (settings.text("name"), settings.unsigned("max-txn-ops")),
-            ("a".to_owned(), 7)
-        );
-        assert!(
-            notices
-                .iter()
-                .all(|notice| notice.level == NoticeLevel::Info),
-            "{notices:?}"
-        );
+        ];
+        let (settings, notices) = applied("--data-dir=d", &environment).unwrap();
+        assert_eq!(settings.text("name"), "a");
+        assert_eq!(settings.unsigned("max-txn-ops"), 7);
+        let is_info = |notice: &Notice| notice.level == NoticeLevel::Info;
+        assert!(notices.iter().all(is_info), "{notices:?}");
 
-        let environment = variables(&[("QUORATE_NAME", "b"), ("ETCD_NAME", "a")]);
-        assert_eq!(
-            apply(&mut flags(""), &environment, &mut notices),
-            Err(EnvironmentError::Value(
-                "environment variables ETCD_NAME and QUORATE_NAME are set to different values"
-                    .to_owned()
-            ))
-        );
+        let error = applied("", &[("QUORATE_NAME", "b"), ("ETCD_NAME", "a")]).unwrap_err();
+        let message =
+            "environment variables ETCD_NAME and QUORATE_NAME are set to different values";
+        assert_eq!(error, EnvironmentError::Value(message.to_owned()));
     }
 
     #[test]
     fn variable_shadowed_by_a_flag_is_fatal_for_either_prefix() {
         for name in ["ETCD_NAME", "QUORATE_NAME"] {
-            assert_eq!(
-                apply(
-                    &mut flags("--name=a"),
-                    &variables(&[(name, "a")]),
-                    &mut Vec::new()
-                ),
-                Err(EnvironmentError::Shadowed(name.to_owned()))
-            );
+            let error = applied("--name=a", &[(name, "a")]).unwrap_err();
+            assert_eq!(error, EnvironmentError::Shadowed(name.to_owned()));
         }
     }
 
     #[test]
     fn empty_variables_set_nothing_and_unknown_ones_only_warn() {
-        let mut notices = Vec::new();
-        let mut settings = flags("");
-        let environment = variables(&[("ETCD_NAME", ""), ("ETCD_FOO", "1")]);
-        apply(&mut settings, &environment, &mut notices).unwrap();
+        let (settings, notices) = applied("", &[("ETCD_NAME", ""), ("ETCD_FOO", "1")]).unwrap();
         assert!(!settings.is_set("name"));
-        let warned: Vec<_> = notices
-            .iter()
-            .map(|notice| notice.fields[0].1.as_str())
-            .collect();
+        let warned: Vec<_> = notices.iter().map(|notice| &notice.fields[0].1).collect();
         assert_eq!(warned, ["ETCD_NAME=", "ETCD_FOO=1"]);
     }
 
     #[test]
     fn passwords_are_not_logged() {
-        let mut notices = Vec::new();
-        let environment = variables(&[
-            ("ETCD_DISCOVERY_PASSWORD", "secret"),
-            ("ETCD_ROOT_PASSWORD", "secret"),
-        ]);
-        let mut settings = flags("");
-        apply(&mut settings, &environment, &mut notices).unwrap();
+        let names = ["ETCD_DISCOVERY_PASSWORD", "ETCD_ROOT_PASSWORD"];
+        let (settings, notices) = applied("", &names.map(|name| (name, "secret"))).unwrap();
         assert_eq!(settings.text("discovery-password"), "secret");
         assert_eq!(notices.len(), 2);
         assert!(!format!("{notices:?}").contains("secret"), "{notices:?}");
@@ -227,15 +189,8 @@ mod tests {
 
     #[test]
     fn a_bad_variable_is_named_in_the_message() {
-        assert_eq!(
-            apply(
-                &mut flags(""),
-                &variables(&[("ETCD_HEARTBEAT_INTERVAL", "x")]),
-                &mut Vec::new()
-            ),
-            Err(EnvironmentError::Value(
-                "invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: parse error".to_owned()
-            ))
-        );
+        let error = applied("", &[("ETCD_HEARTBEAT_INTERVAL", "x")]).unwrap_err();
+        let message = "invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: parse error";
+        assert_eq!(error, EnvironmentError::Value(message.to_owned()));
     }
 }

@@ -119,19 +119,14 @@ impl FeatureGates {
             let on = parse_bool(value)
                 .map_err(|error| format!("invalid value of {name}={value}, err: {error}"))?;
             let gate = GATES.iter().find(|gate| gate.name == name);
-            pairs.insert(
-                gate.ok_or_else(|| format!("unrecognized feature gate: {name}"))?
-                    .name,
-                on,
-            );
+            let gate = gate.ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
+            pairs.insert(gate.name, on);
         }
         self.set.extend(pairs.iter());
         for (group, stage) in [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)] {
             let Some(on) = pairs.get(group) else { continue };
-            for gate in GATES
-                .iter()
-                .filter(|gate| gate.stage == stage && gate.name != group)
-            {
+            // The group's own gate is already set, so it keeps its value.
+            for gate in GATES.iter().filter(|gate| gate.stage == stage) {
                 self.set.entry(gate.name).or_insert(*on);
             }
         }

@@ -1,9 +1,7 @@
 //! The output of `--help` and `--version`, and the usage text printed after a flag error.
 
-use std::fmt::Write as _;
-
 use super::ETCD_VERSION;
-use super::flags::{FLAGS, Kind, Section, Support};
+use super::flags::{FLAGS, Flag, Kind, Section, Support};
 use super::gates::GATES;
 
 /// Returns the usage summary, which starts the help text and follows a flag error.
@@ -60,7 +58,7 @@ const SECTIONS: [(Section, &str); 12] = [
 pub(super) fn flags_text() -> String {
     let mut text = usage();
     for (section, title) in SECTIONS {
-        write!(text, "\n{title}:\n").expect("writing to a `String` cannot fail");
+        text += &format!("\n{title}:\n");
         for flag in FLAGS.iter().filter(|flag| flag.section == section) {
             let default = if flag.name == "data-dir" {
                 "${name}.etcd"
@@ -72,12 +70,8 @@ pub(super) fn flags_text() -> String {
                 Support::NoEffect(reason) => format!(" No effect: {reason}."),
                 Support::Works | Support::Obsolete => String::new(),
             };
-            write!(
-                text,
-                "  --{} '{default}'\n    {}{suffix}\n",
-                flag.name, flag.help
-            )
-            .expect("writing to a `String` cannot fail");
+            let Flag { name, help, .. } = flag;
+            text += &format!("  --{name} '{default}'\n    {help}{suffix}\n");
             if flag.kind == Kind::Gates {
                 text.push_str(&gates_text());
             }
@@ -95,12 +89,8 @@ fn gates_text() -> String {
         } else {
             ""
         };
-        writeln!(
-            text,
-            "    {}=true|false ({stage} default={}{suffix})",
-            gate.name, gate.default
-        )
-        .expect("writing to a `String` cannot fail");
+        let (name, default) = (gate.name, gate.default);
+        text += &format!("    {name}=true|false ({stage} default={default}{suffix})\n");
     }
     text
 }

@@ -158,18 +158,18 @@ impl LegacyFlag {
             ),
             _ => (String::new(), false),
         };
-        let flag = ("flag", format!("--{}", self.name));
-        notices.push(match (replacement.is_empty(), is_set) {
-            (true, _) => Notice::warn("flag from an older etcd version has no effect", vec![flag]),
-            (false, true) => Notice::warn(
-                "flag from an older etcd version has been renamed",
-                vec![flag, ("use", replacement)],
-            ),
-            (false, false) => Notice::warn(
-                "flag from an older etcd version is ignored because its replacement is set",
-                vec![flag, ("successor", replacement)],
-            ),
-        });
+        let warn = |effect: &str| {
+            let message = format!("flag from an older etcd version {effect}");
+            Notice::warn(&message).with("flag", format!("--{}", self.name))
+        };
+        let notice = match (replacement.is_empty(), is_set) {
+            (true, _) => warn("has no effect"),
+            (false, true) => warn("has been renamed").with("use", replacement),
+            (false, false) => {
+                warn("is ignored because its replacement is set").with("successor", replacement)
+            }
+        };
+        notices.push(notice);
     }
 }
 
@@ -181,10 +181,10 @@ fn successor(name: &str) -> &'static Flag {
 mod tests {
     use super::super::command_line::{self, CommandLine};
     use super::*;
+    use crate::config::testing::arguments;
 
     fn flags(line: &str) -> Result<(Settings, Vec<Notice>), String> {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let CommandLine::Flags(mut settings) = command_line::parse(&arguments)? else {
+        let CommandLine::Flags(mut settings) = command_line::parse(&arguments(line))? else {
             panic!("{line}");
         };
         let mut notices = Vec::new();
@@ -211,16 +211,9 @@ mod tests {
         assert_eq!(notices.len(), 5);
         assert_eq!(
             notices[1],
-            Notice::warn(
-                "flag from an older etcd version has been renamed",
-                vec![
-                    (
-                        "flag",
-                        "--experimental-watch-progress-notify-interval".to_owned()
-                    ),
-                    ("use", "--watch-progress-notify-interval".to_owned()),
-                ],
-            )
+            Notice::warn("flag from an older etcd version has been renamed")
+                .with("flag", "--experimental-watch-progress-notify-interval")
+                .with("use", "--watch-progress-notify-interval")
         );
     }
 

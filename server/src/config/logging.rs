@@ -234,45 +234,24 @@ mod tests {
 
     #[test]
     fn invalid_rotation_config_produces_etcds_error_messages() {
-        let field = "invalid log rotation config: json: cannot unmarshal";
-        for (text, want) in [
-            (
-                r#"{"maxsize": "x"}"#,
-                format!(
-                    "{field} string into Go struct field logRotationConfig.Logger.maxsize of type int"
-                ),
-            ),
-            (
-                r#"{"maxage": 1.5}"#,
-                format!(
-                    "{field} number 1.5 into Go struct field logRotationConfig.Logger.maxage of type int"
-                ),
-            ),
-            (
-                r#"{"maxbackups": true}"#,
-                format!(
-                    "{field} bool into Go struct field logRotationConfig.Logger.maxbackups of type int"
-                ),
-            ),
-            (
-                r#"{"compress": 1}"#,
-                format!(
-                    "{field} number into Go struct field logRotationConfig.Logger.compress of type bool"
-                ),
-            ),
-            (
-                "[1]",
-                format!("{field} array into Go value of type embed.logRotationConfig"),
-            ),
-            (
-                r#"{"maxsize": -1}"#,
-                "invalid log rotation config: maxsize must not be negative".to_owned(),
-            ),
+        let error = |text: &str| parse_rotation(text).unwrap_err().0;
+        let prefix = "invalid log rotation config: json: cannot unmarshal";
+        for (key, value, found, expected) in [
+            ("maxsize", "\"x\"", "string", "int"),
+            ("maxage", "1.5", "number 1.5", "int"),
+            ("maxbackups", "true", "bool", "int"),
+            ("compress", "1", "number", "bool"),
         ] {
-            assert_eq!(parse_rotation(text).unwrap_err().0, want, "{text}");
+            let field = format!("Go struct field logRotationConfig.Logger.{key}");
+            let message = format!("{prefix} {found} into {field} of type {expected}");
+            assert_eq!(error(&format!("{{\"{key}\": {value}}}")), message);
         }
+        let message = format!("{prefix} array into Go value of type embed.logRotationConfig");
+        assert_eq!(error("[1]"), message);
+        let message = "invalid log rotation config: maxsize must not be negative";
+        assert_eq!(error(r#"{"maxsize": -1}"#), message);
         for text in ["", "maxsize=1", r#"{"maxsize": 1"#, r#"{"maxsize": 1}}"#] {
-            let error = parse_rotation(text).unwrap_err().0;
+            let error = error(text);
             let (before, _) = error.split_once(": ").unwrap();
             assert_eq!(before, "improperly formatted log rotation config", "{text}");
         }

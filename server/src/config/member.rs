@@ -8,14 +8,10 @@ use quorate_core::policy::Policies;
 use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
-#[cfg(not(madsim))]
-use super::Backups;
-#[cfg(not(madsim))]
-use super::Security;
-#[cfg(not(madsim))]
-use super::Tracing;
 use super::checks::{self, Origin};
 use super::settings::Settings;
+#[cfg(not(madsim))]
+use super::{Backups, Security, Tracing};
 use super::{
     ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, LoggedFlags, Notice, SrvDiscovery,
     Url, logging,
@@ -215,10 +211,8 @@ impl Config {
             retention: checks::retention(settings)?,
             strict_reconfig_check: settings.bool("strict-reconfig-check"),
             max_learners: usize::try_from(settings.signed("max-learners")).unwrap_or(0),
-            corrupt_check_interval: positive(settings.duration("corrupt-check-time"))
-                .unwrap_or_default(),
-            compact_hash_check_interval: positive(settings.duration("compact-hash-check-time"))
-                .expect("`checks::check` ensures a positive interval"),
+            corrupt_check_interval: settings.duration_or_zero("corrupt-check-time"),
+            compact_hash_check_interval: settings.duration_or_zero("compact-hash-check-time"),
             policies: policies(settings),
             gates: settings.gates(),
             quota_bytes: match settings.signed("quota-backend-bytes") {
@@ -235,23 +229,13 @@ impl Config {
             client_security: Security::for_clients(settings)?,
             #[cfg(not(madsim))]
             peer_security: Security::for_peers(settings)?,
-            raft_read_timeout: peer_timeout(settings.duration("raft-read-timeout")),
-            raft_write_timeout: peer_timeout(settings.duration("raft-write-timeout")),
+            raft_read_timeout: peer_timeout(settings, "raft-read-timeout"),
+            raft_write_timeout: peer_timeout(settings, "raft-write-timeout"),
             socket_reuse_port: settings.bool("socket-reuse-port"),
-            warning_apply_duration: positive(settings.duration("warning-apply-duration"))
-                .unwrap_or_default(),
-            warning_unary_request_duration: positive(
-                settings.duration("warning-unary-request-duration"),
-            )
-            .unwrap_or_default(),
-            watch_progress_notify_interval: match settings
-                .duration("watch-progress-notify-interval")
-            {
-                0 => WATCH_PROGRESS_DEFAULT,
-                nanoseconds => positive(nanoseconds)
-                    .unwrap_or_default()
-                    .max(WATCH_PROGRESS_MIN),
-            },
+            warning_apply_duration: settings.duration_or_zero("warning-apply-duration"),
+            warning_unary_request_duration: settings
+                .duration_or_zero("warning-unary-request-duration"),
+            watch_progress_notify_interval: watch_progress_interval(settings),
             auth_token: settings.text("auth-token"),
             auth_token_ttl: Duration::from_secs(settings.unsigned("auth-token-ttl")),
             bcrypt_cost: BCRYPT_COST_DEFAULT,
@@ -270,16 +254,13 @@ impl Config {
             name,
         };
         if settings.text("data-dir").is_empty() {
-            let fields = vec![("data-dir", config.data_dir.display().to_string())];
-            config
-                .notices
-                .push(Notice::warn("'data-dir' was empty; using default", fields));
+            let notice = Notice::warn("'data-dir' was empty; using default");
+            let directory = config.data_dir.display();
+            config.notices.push(notice.with("data-dir", directory));
         }
         if settings.bool("enable-pprof") {
-            let fields = vec![("path", "/debug/pprof".to_owned())];
-            config
-                .notices
-                .push(Notice::info("pprof is enabled", fields));
+            let notice = Notice::info("pprof is enabled").with("path", "/debug/pprof");
+            config.notices.push(notice);
         }
         config.set_bcrypt_cost(settings.unsigned("bcrypt-cost"));
         config.advertise_default_host(default_host);
@@ -290,15 +271,13 @@ impl Config {
     fn set_bcrypt_cost(&mut self, cost: u64) {
         match u32::try_from(cost) {
             Ok(cost) if BCRYPT_COSTS.contains(&cost) => self.bcrypt_cost = cost,
-            _ => self.notices.push(Notice::warn(
-                "use default bcrypt cost instead of the invalid given cost",
-                vec![
-                    ("min-cost", BCRYPT_COSTS.start().to_string()),
-                    ("max-cost", BCRYPT_COSTS.end().to_string()),
-                    ("default-cost", BCRYPT_COST_DEFAULT.to_string()),
-                    ("given-cost", cost.to_string()),
-                ],
-            )),
+            _ => self.notices.push(
+                Notice::warn("use default bcrypt cost instead of the invalid given cost")
+                    .with("min-cost", BCRYPT_COSTS.start())
+                    .with("max-cost", BCRYPT_COSTS.end())
+                    .with("default-cost", BCRYPT_COST_DEFAULT)
+                    .with("given-cost", cost),
+            ),
         }
     }
 
@@ -339,11 +318,10 @@ impl Config {
 }
 
 fn policies(settings: &Settings) -> Policies {
-    let after = |flag| positive(settings.duration(flag)).unwrap_or_default();
     Policies {
-        promote_learners_after: after("promote-learners-after"),
-        replace_members_after: after("replace-members-after"),
-        leave_slow_disk_after: after("leave-slow-disk-after"),
+        promote_learners_after: settings.duration_or_zero("promote-learners-after"),
+        replace_members_after: settings.duration_or_zero("replace-members-after"),
+        leave_slow_disk_after: settings.duration_or_zero("leave-slow-disk-after"),
     }
 }
 
@@ -353,18 +331,20 @@ fn saturating_usize(number: u64) -> usize {
 
 /// Raises a peer timeout to at least the default, as etcd does, because peers time their link
 /// heartbeats by the default.
-fn peer_timeout(nanoseconds: i64) -> Duration {
-    positive(nanoseconds)
-        .unwrap_or_default()
-        .max(limits::IO_TIMEOUT)
+fn peer_timeout(settings: &Settings, flag: &str) -> Duration {
+    settings.duration_or_zero(flag).max(limits::IO_TIMEOUT)
+}
+
+fn watch_progress_interval(settings: &Settings) -> Duration {
+    match settings.duration("watch-progress-notify-interval") {
+        0 => WATCH_PROGRESS_DEFAULT,
+        nanos => positive(nanos).unwrap_or_default().max(WATCH_PROGRESS_MIN),
+    }
 }
 
 /// Converts nanoseconds to a `Duration`. Returns `None` if the value is zero or negative.
 pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
-    u64::try_from(nanoseconds)
-        .ok()
-        .filter(|nanoseconds| *nanoseconds > 0)
-        .map(Duration::from_nanos)
+    (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds.unsigned_abs()))
 }
 
 /// Parses a positive duration in Go's syntax, for an option within a flag's value.

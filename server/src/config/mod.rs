@@ -35,6 +35,8 @@ mod notice;
 mod security;
 mod settings;
 mod sources;
+#[cfg(test)]
+pub(crate) mod testing;
 #[cfg(not(madsim))]
 mod tracing;
 mod url;
@@ -56,8 +58,8 @@ pub use self::security::{Security, Security as ClientSecurity, Security as PeerS
 pub use self::sources::{ConfigRejection, Outcome, parse};
 #[cfg(not(madsim))]
 pub use self::tracing::Tracing;
-pub(crate) use self::url::parse_cluster;
 pub use self::url::{Scheme, Url, texts};
+pub(crate) use self::url::{has_duplicate_url, parse_cluster};
 
 pub use crate::compat::config::*;
 pub use quorate_daemon::log::{LogConfig, LogLevel, LogOutput, Rotation};

@@ -21,19 +21,24 @@ pub enum NoticeLevel {
 }
 
 impl Notice {
-    pub(super) fn info(message: &str, fields: Vec<(&'static str, String)>) -> Self {
+    pub(super) fn info(message: &str) -> Self {
         Self {
             level: NoticeLevel::Info,
             message: message.to_owned(),
-            fields,
+            fields: Vec::new(),
         }
     }
 
-    pub(super) fn warn(message: &str, fields: Vec<(&'static str, String)>) -> Self {
+    pub(super) fn warn(message: &str) -> Self {
         Self {
             level: NoticeLevel::Warn,
-            message: message.to_owned(),
-            fields,
+            ..Self::info(message)
         }
+    }
+
+    /// Adds a structured log field.
+    pub(super) fn with(mut self, key: &'static str, value: impl ToString) -> Self {
+        self.fields.push((key, value.to_string()));
+        self
     }
 }

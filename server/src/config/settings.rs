@@ -3,6 +3,7 @@
 //! This module does not interpret or cross-check the values; `checks` and `member` do that.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_etcd_cli::go::number::{parse_bool, parse_int, parse_uint};
 use quorate_etcd_cli::go::{GoParseError, duration};
@@ -204,6 +205,11 @@ impl Settings {
         }
     }
 
+    /// Returns the value of a duration flag, with a negative value raised to zero.
+    pub(super) fn duration_or_zero(&self, name: &str) -> Duration {
+        Duration::from_nanos(self.duration(name).try_into().unwrap_or(0))
+    }
+
     pub(super) fn urls(&self, name: &str) -> Vec<Url> {
         match self.value(name) {
             Value::Urls(urls) => urls,
@@ -235,12 +241,8 @@ mod tests {
     fn flag_defaults_parse_and_names_are_unique() {
         for flag in FLAGS {
             Value::default_of(flag);
-            assert_eq!(
-                FLAGS.iter().filter(|other| other.name == flag.name).count(),
-                1,
-                "{}",
-                flag.name
-            );
+            let namesakes = FLAGS.iter().filter(|other| other.name == flag.name);
+            assert_eq!(namesakes.count(), 1, "{}", flag.name);
         }
     }
 }

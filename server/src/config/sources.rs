@@ -89,13 +89,11 @@ fn build_config(
     let environment = without_version(environment, notices);
     environment::apply(&mut settings, &environment, notices).map_err(|error| match error {
         EnvironmentError::Value(message) => reject(message),
-        EnvironmentError::Shadowed(variable) => ConfigRejection {
-            error: format!(
-                "environment variable {variable} is shadowed by corresponding command-line flag"
-            )
-            .into(),
-            shadowed_variable: Some(variable),
-            notices: Vec::new(),
+        EnvironmentError::Shadowed(name) => ConfigRejection {
+            shadowed_variable: Some(name.clone()),
+            ..reject(format!(
+                "environment variable {name} is shadowed by corresponding command-line flag"
+            ))
         },
     })?;
     settings.apply_legacy(notices);
@@ -125,19 +123,11 @@ fn without_version(
             .iter()
             .any(|prefix| name.strip_prefix(prefix) == Some("VERSION"))
     };
-    for (name, value) in environment
-        .iter()
-        .filter(|(name, value)| is_version(name) && !value.is_empty())
-    {
-        let fields = vec![("key", name.clone()), ("value", value.clone())];
-        notices.push(Notice::warn(
-            "cannot set special environment variable",
-            fields,
-        ));
+    let variables = environment.iter().cloned();
+    let (versions, others): (Vec<_>, _) = variables.partition(|(name, _)| is_version(name));
+    for (name, value) in versions.iter().filter(|(_, value)| !value.is_empty()) {
+        let notice = Notice::warn("cannot set special environment variable");
+        notices.push(notice.with("key", name).with("value", value));
     }
-    environment
-        .iter()
-        .filter(|(name, _)| !is_version(name))
-        .cloned()
-        .collect()
+    others
 }

@@ -4,30 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::checks::Origin;
-use super::command_line::CommandLine;
+use super::testing::{config, flags, outcome, rejection};
 use super::*;
-
-fn arguments(line: &str) -> Vec<String> {
-    line.split_whitespace().map(str::to_owned).collect()
-}
-
-fn outcome(line: &str) -> Outcome {
-    parse(&arguments(line), &[])
-}
-
-fn config(line: &str) -> Config {
-    match outcome(line) {
-        Outcome::Run(config) => *config,
-        other => panic!("{line}: {other:?}"),
-    }
-}
-
-fn error(line: &str) -> String {
-    match outcome(line) {
-        Outcome::Refused(refusal) => refusal.error.0,
-        other => panic!("{line}: {other:?}"),
-    }
-}
 
 fn warnings(config: &Config) -> Vec<&str> {
     let warnings = config
@@ -76,10 +54,8 @@ fn no_flags_give_etcds_defaults() {
         ),
         (true, 1, false)
     );
-    assert_eq!(
-        (config.cors.as_slice(), config.host_whitelist.as_slice()),
-        (&["*".to_owned()][..], &["*".to_owned()][..])
-    );
+    assert_eq!(config.cors, ["*"]);
+    assert_eq!(config.host_whitelist, ["*"]);
     assert_eq!(config.log, LogConfig::default());
     assert_eq!(
         warnings(&config),
@@ -119,22 +95,6 @@ fn invalid_settings_produce_etcds_error_messages() {
     let table = [
         ("foo", "\"foo\" is not a valid flag"),
         ("--name=a foo", "\"foo\" is not a valid flag"),
-        (
-            "--listen-client-urls=http://foo:1",
-            "expected IP in URL for binding (http://foo:1)",
-        ),
-        (
-            "--listen-peer-urls=http://foo:1",
-            "expected IP in URL for binding (http://foo:1)",
-        ),
-        (
-            "--listen-client-http-urls=http://foo:1",
-            "expected IP in URL for binding (http://foo:1)",
-        ),
-        (
-            "--listen-metrics-urls=http://foo:1",
-            "expected IP in URL for binding (http://foo:1)",
-        ),
         (
             "--initial-advertise-peer-urls=http://:2380",
             "--initial-advertise-peer-urls \"http://:2380\" must be \"host:port\" (unexpected empty host (http://:2380))",
@@ -277,7 +237,16 @@ fn invalid_settings_produce_etcds_error_messages() {
         ),
     ];
     for (line, want) in table {
-        assert_eq!(error(line), want, "{line}");
+        assert_eq!(rejection(line, &[]).error.0, want, "{line}");
+    }
+}
+
+#[test]
+fn listen_urls_must_have_an_ip_address() {
+    for listener in ["client", "peer", "client-http", "metrics"] {
+        let line = format!("--listen-{listener}-urls=http://foo:1");
+        let error = rejection(&line, &[]).error.0;
+        assert_eq!(error, "expected IP in URL for binding (http://foo:1)");
     }
 }
 
@@ -349,27 +318,21 @@ fn large_requests_and_quotas_are_warned_about() {
 
 #[test]
 fn usage_errors_help_and_version_produce_their_output() {
-    let Outcome::Misused(text) = outcome("--nosuch") else {
+    let Outcome::Misused(text) = outcome("--nosuch", &[]) else {
         panic!()
     };
     assert!(
         text.starts_with("flag provided but not defined: -nosuch\nUsage:\n"),
         "{text}"
     );
-    let Outcome::Print(help) = outcome("--help") else {
+    let Outcome::Print(help) = outcome("--help", &[]) else {
         panic!()
     };
-    for flag in flags::FLAGS
-        .iter()
-        .filter(|flag| flag.support != Support::Obsolete)
-    {
-        assert!(
-            help.contains(&format!("\n  --{} '", flag.name)),
-            "{}",
-            flag.name
-        );
+    for flag in flags::FLAGS {
+        let is_listed = help.contains(&format!("\n  --{} '", flag.name));
+        assert_eq!(is_listed, flag.support != Support::Obsolete, "{flag:?}");
     }
-    let Outcome::Print(version) = outcome("--version") else {
+    let Outcome::Print(version) = outcome("--version", &[]) else {
         panic!()
     };
     assert!(
@@ -380,11 +343,8 @@ fn usage_errors_help_and_version_produce_their_output() {
 
 #[test]
 fn the_version_variable_of_containers_is_dropped_with_a_warning() {
-    let environment = [
-        ("ETCD_VERSION".to_owned(), "3.5.0".to_owned()),
-        ("ETCD_NAME".to_owned(), "a".to_owned()),
-    ];
-    let Outcome::Run(config) = parse(&[], &environment) else {
+    let environment = [("ETCD_VERSION", "3.5.0"), ("ETCD_NAME", "a")];
+    let Outcome::Run(config) = outcome("", &environment) else {
         panic!()
     };
     assert_eq!(config.name, "a");
@@ -396,11 +356,8 @@ fn the_version_variable_of_containers_is_dropped_with_a_warning() {
 
 #[test]
 fn shadowed_variable_is_reported_by_name() {
-    let environment = [("ETCD_NAME".to_owned(), "a".to_owned())];
-    let Outcome::Refused(refusal) = parse(&arguments("--name=b"), &environment) else {
-        panic!()
-    };
-    assert_eq!(refusal.shadowed_variable.as_deref(), Some("ETCD_NAME"));
+    let rejection = rejection("--name=b", &[("ETCD_NAME", "a")]);
+    assert_eq!(rejection.shadowed_variable.as_deref(), Some("ETCD_NAME"));
 }
 
 #[test]
@@ -417,13 +374,9 @@ fn initial_cluster_defaults_to_the_named_member() {
 fn wildcard_listener_advertises_the_host_address() {
     let line = "--name=a --listen-peer-urls=http://0.0.0.0:9 --listen-client-urls=http://0.0.0.0:8 \
                 --advertise-client-urls=http://localhost:2379";
-    let CommandLine::Flags(settings) = command_line::parse(&arguments(line)).unwrap() else {
-        panic!()
-    };
-    let config = Config::new(&settings, Origin::CommandLine, || {
-        Some("10.1.2.3".to_owned())
-    })
-    .unwrap();
+    let settings = flags(line);
+    let host = || Some("10.1.2.3".to_owned());
+    let config = Config::new(&settings, Origin::CommandLine, host).unwrap();
     assert_eq!(
         texts(&config.initial_advertise_peer_urls),
         ["http://10.1.2.3:9"]
@@ -440,10 +393,8 @@ fn wildcard_listener_advertises_the_host_address() {
 #[test]
 fn initial_cluster_must_list_the_advertised_peer_urls() {
     let refused = |line: &str| {
-        config(line)
-            .check_bootstrap(|_| Err("no such host".to_owned()))
-            .unwrap_err()
-            .0
+        let checked = config(line).check_bootstrap(|_| Err("no such host".to_owned()));
+        checked.unwrap_err().0
     };
     assert_eq!(
         refused("--name=x --initial-cluster=a=http://a:1"),
@@ -482,23 +433,16 @@ fn peer_urls_match_if_they_resolve_to_the_same_address() {
     );
     config.check_bootstrap(resolve).unwrap();
     let refused = config.check_bootstrap(|url| {
-        Ok(vec![
-            format!("10.0.0.{}:1", url.host.as_bytes()[0])
-                .parse()
-                .unwrap(),
-        ])
+        let address = [10, 0, 0, url.host.as_bytes()[0]];
+        Ok(vec![(address, 1).into()])
     });
     assert!(refused.unwrap_err().0.contains("resolved urls"));
 }
 
 #[test]
 fn too_few_file_descriptors_are_refused() {
-    assert!(
-        checks::check_file_descriptors(Some(150))
-            .unwrap_err()
-            .0
-            .contains("(limit 150,")
-    );
+    let error = checks::check_file_descriptors(Some(150)).unwrap_err().0;
+    assert!(error.contains("(limit 150,"), "{error}");
     assert_eq!(checks::check_file_descriptors(Some(151)), Ok(()));
     assert_eq!(checks::check_file_descriptors(None), Ok(()));
 }
@@ -511,13 +455,8 @@ fn a_joining_member_must_be_listed() {
     assert!(joins.joins_existing_cluster);
     assert_eq!(joins.check_join().unwrap().len(), 2);
     let absent = config("--name=c --initial-cluster=a=http://a:1 --initial-cluster-state=existing");
-    assert!(
-        absent
-            .check_join()
-            .unwrap_err()
-            .0
-            .contains("couldn't find local name \"c\"")
-    );
+    let error = absent.check_join().unwrap_err().0;
+    assert!(error.contains("couldn't find local name \"c\""), "{error}");
 }
 
 #[test]
@@ -558,31 +497,23 @@ fn log_outputs_of_all_kinds_are_understood() {
 
 #[test]
 fn set_member_local_addr_uses_the_first_routable_advertised_ip() {
-    let local_address = |urls: &str, gate: &str| {
-        let line = format!(
-            "--feature-gates=SetMemberLocalAddr={gate} --initial-advertise-peer-urls={urls} --name=a"
-        );
-        config(&line)
-            .member_local_address()
-            .map(|ip| ip.to_string())
+    let local_address = |urls: &str, gate: bool| {
+        let gates = format!("--feature-gates=SetMemberLocalAddr={gate}");
+        let line = format!("{gates} --initial-advertise-peer-urls={urls} --name=a");
+        config(&line).member_local_address()
     };
     let all = "http://127.0.0.1:1,http://192.168.100.110:1,http://[2001:db8::1]:1,http://b:1";
-    assert_eq!(local_address(all, "false"), None);
-    assert_eq!(
-        local_address(all, "true").as_deref(),
-        Some("192.168.100.110")
-    );
-    assert_eq!(
-        local_address("http://[2001:db8::1]:1,http://b:1", "true").as_deref(),
-        Some("2001:db8::1")
-    );
-    for unusable in [
-        "http://b:1",
-        "http://0.0.0.0:1",
-        "http://[::]:1",
-        "http://[::1]:1",
-        "http://127.0.0.1:1",
+    assert_eq!(local_address(all, false), None);
+    for (urls, expected) in [
+        (all, Some("192.168.100.110")),
+        ("http://[2001:db8::1]:1,http://b:1", Some("2001:db8::1")),
+        ("http://b:1", None),
+        ("http://0.0.0.0:1", None),
+        ("http://[::]:1", None),
+        ("http://[::1]:1", None),
+        ("http://127.0.0.1:1", None),
     ] {
-        assert_eq!(local_address(unusable, "true"), None, "{unusable}");
+        let expected = expected.map(|address| address.parse().unwrap());
+        assert_eq!(local_address(urls, true), expected, "{urls}");
     }
 }

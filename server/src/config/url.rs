@@ -2,7 +2,7 @@
 //!
 //! The URL type is defined in the core, because the membership also stores URLs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use quorate_core::member::url::sort;
 pub use quorate_core::member::url::{Scheme, Url, texts};
@@ -16,15 +16,20 @@ pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, St
     let mut cluster = BTreeMap::<String, Vec<Url>>::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
-        cluster
-            .entry(name.to_owned())
-            .or_default()
-            .push(Url::parse(url)?);
+        let url = Url::parse(url)?;
+        cluster.entry(name.to_owned()).or_default().push(url);
     }
     for urls in cluster.values_mut() {
         sort(urls);
     }
     Ok(cluster)
+}
+
+/// Whether any URL is listed more than once in a parsed cluster.
+pub(crate) fn has_duplicate_url(cluster: &BTreeMap<String, Vec<Url>>) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut urls = cluster.values().flatten();
+    urls.any(|url| !seen.insert(url.to_string()))
 }
 
 #[cfg(test)]

@@ -32,124 +32,79 @@ const NOT_IN_FILES: [&str; 7] = [
     "version",
 ];
 
-/// The nested keys, as (group, key within the group, flag name).
-const NESTED: [(&str, &str, &str); 33] = [
-    ("client-transport-security", "cert-file", "cert-file"),
-    ("client-transport-security", "key-file", "key-file"),
+/// The keys of one nested group, as (key within the group, flag name).
+type Keys = &'static [(&'static str, &'static str)];
+
+/// The nested groups, by dotted path. The parent of each group is also listed.
+const GROUPS: [(&str, Keys); 7] = [
     (
         "client-transport-security",
-        "client-cert-file",
-        "client-cert-file",
-    ),
-    (
-        "client-transport-security",
-        "client-key-file",
-        "client-key-file",
-    ),
-    (
-        "client-transport-security",
-        "client-cert-auth",
-        "client-cert-auth",
-    ),
-    (
-        "client-transport-security",
-        "trusted-ca-file",
-        "trusted-ca-file",
-    ),
-    ("client-transport-security", "auto-tls", "auto-tls"),
-    (
-        "client-transport-security",
-        "allowed-hostname",
-        "client-cert-allowed-hostname",
-    ),
-    ("peer-transport-security", "cert-file", "peer-cert-file"),
-    ("peer-transport-security", "key-file", "peer-key-file"),
-    (
-        "peer-transport-security",
-        "client-cert-file",
-        "peer-client-cert-file",
+        &[
+            ("cert-file", "cert-file"),
+            ("key-file", "key-file"),
+            ("client-cert-file", "client-cert-file"),
+            ("client-key-file", "client-key-file"),
+            ("client-cert-auth", "client-cert-auth"),
+            ("trusted-ca-file", "trusted-ca-file"),
+            ("auto-tls", "auto-tls"),
+            ("allowed-hostname", "client-cert-allowed-hostname"),
+        ],
     ),
     (
         "peer-transport-security",
-        "client-key-file",
-        "peer-client-key-file",
+        &[
+            ("cert-file", "peer-cert-file"),
+            ("key-file", "peer-key-file"),
+            ("client-cert-file", "peer-client-cert-file"),
+            ("client-key-file", "peer-client-key-file"),
+            ("client-cert-auth", "peer-client-cert-auth"),
+            ("trusted-ca-file", "peer-trusted-ca-file"),
+            ("auto-tls", "peer-auto-tls"),
+            ("allowed-cn", "peer-cert-allowed-cn"),
+            ("allowed-hostname", "peer-cert-allowed-hostname"),
+            (
+                "skip-client-san-verification",
+                "peer-skip-client-san-verification",
+            ),
+        ],
     ),
     (
-        "peer-transport-security",
-        "client-cert-auth",
-        "peer-client-cert-auth",
+        "socket-options",
+        &[
+            ("reuse-port", "socket-reuse-port"),
+            ("reuse-address", "socket-reuse-address"),
+        ],
     ),
-    (
-        "peer-transport-security",
-        "trusted-ca-file",
-        "peer-trusted-ca-file",
-    ),
-    ("peer-transport-security", "auto-tls", "peer-auto-tls"),
-    (
-        "peer-transport-security",
-        "allowed-cn",
-        "peer-cert-allowed-cn",
-    ),
-    (
-        "peer-transport-security",
-        "allowed-hostname",
-        "peer-cert-allowed-hostname",
-    ),
-    (
-        "peer-transport-security",
-        "skip-client-san-verification",
-        "peer-skip-client-san-verification",
-    ),
-    ("socket-options", "reuse-port", "socket-reuse-port"),
-    ("socket-options", "reuse-address", "socket-reuse-address"),
-    ("discovery-config", "token", "discovery-token"),
+    ("discovery-config", &[("token", "discovery-token")]),
     (
         "discovery-config.client",
-        "endpoints",
-        "discovery-endpoints",
-    ),
-    (
-        "discovery-config.client",
-        "dial-timeout",
-        "discovery-dial-timeout",
-    ),
-    (
-        "discovery-config.client",
-        "request-timeout",
-        "discovery-request-timeout",
-    ),
-    (
-        "discovery-config.client",
-        "keepalive-time",
-        "discovery-keepalive-time",
-    ),
-    (
-        "discovery-config.client",
-        "keepalive-timeout",
-        "discovery-keepalive-timeout",
+        &[
+            ("endpoints", "discovery-endpoints"),
+            ("dial-timeout", "discovery-dial-timeout"),
+            ("request-timeout", "discovery-request-timeout"),
+            ("keepalive-time", "discovery-keepalive-time"),
+            ("keepalive-timeout", "discovery-keepalive-timeout"),
+        ],
     ),
     (
         "discovery-config.client.secure",
-        "insecure-transport",
-        "discovery-insecure-transport",
+        &[
+            ("insecure-transport", "discovery-insecure-transport"),
+            (
+                "insecure-skip-tls-verify",
+                "discovery-insecure-skip-tls-verify",
+            ),
+            ("cert", "discovery-cert"),
+            ("key", "discovery-key"),
+            ("cacert", "discovery-cacert"),
+        ],
     ),
-    (
-        "discovery-config.client.secure",
-        "insecure-skip-tls-verify",
-        "discovery-insecure-skip-tls-verify",
-    ),
-    ("discovery-config.client.secure", "cert", "discovery-cert"),
-    ("discovery-config.client.secure", "key", "discovery-key"),
-    (
-        "discovery-config.client.secure",
-        "cacert",
-        "discovery-cacert",
-    ),
-    ("discovery-config.client.auth", "username", "discovery-user"),
     (
         "discovery-config.client.auth",
-        "password",
-        "discovery-password",
+        &[
+            ("username", "discovery-user"),
+            ("password", "discovery-password"),
+        ],
     ),
 ];
 
@@ -158,11 +113,9 @@ pub(super) fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Settings, Co
     let bytes = std::fs::read(Path::new(path)).map_err(|error| format!("open {path}: {error}"))?;
     let text = decode(&bytes).map_err(|error| format!("{path}: {error}"))?;
     let settings = parse(&text, notices)?;
-    notices.push(Notice::info(
-        "loaded server configuration, other configuration command line flags and environment variables will be \
-         ignored if provided",
-        vec![("path", path.to_owned())],
-    ));
+    let message = "loaded server configuration, other configuration command line flags and \
+                   environment variables will be ignored if provided";
+    notices.push(Notice::info(message).with("path", path));
     Ok(settings)
 }
 
@@ -179,10 +132,8 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
         format!("error converting YAML to JSON: yaml: {error}{hint}{tab}")
     };
     let mut settings = Settings::default();
-    if let Some(document) = yaml::parse(text)
-        .map_err(syntax_error)?
-        .filter(|it| !is_null(it))
-    {
+    let document = yaml::parse(text).map_err(syntax_error)?;
+    if let Some(document) = document.filter(|document| !is_null(document)) {
         add_group("", &document, &mut settings, notices)?;
     }
     Ok(settings)
@@ -212,10 +163,8 @@ fn add_group(
     };
     for (key_node, value) in pairs.iter() {
         let Some(key) = key_node.text() else {
-            return Err(error_at(
-                key_node,
-                "keys in the configuration file must be strings",
-            ));
+            let reason = "keys in the configuration file must be strings";
+            return Err(error_at(key_node, reason));
         };
         // Go's JSON decoder matches keys case-insensitively.
         let key = key.to_ascii_lowercase();
@@ -224,9 +173,7 @@ fn add_group(
         } else {
             format!("{group}.{key}")
         };
-        let is_group = NESTED
-            .iter()
-            .any(|(name, _, _)| *name == path || name.starts_with(&format!("{path}.")));
+        let is_group = group_keys(&path).is_some();
         if is_group && !is_null(value) {
             add_group(&path, value, settings, notices)?;
         } else if is_null(value) {
@@ -247,26 +194,31 @@ fn add_group(
 }
 
 fn unknown_key_notice(path: String) -> Notice {
-    Notice::warn("unknown key in the configuration file", vec![("key", path)])
+    Notice::warn("unknown key in the configuration file").with("key", path)
 }
 
 fn error_at(node: &Node, reason: &str) -> ConfigError {
     ConfigError(format!("{reason} (line {})", node.line))
 }
 
+fn group_keys(group: &str) -> Option<Keys> {
+    let (_, keys) = GROUPS.iter().find(|(path, _)| *path == group)?;
+    Some(keys)
+}
+
+/// Whether the key for the flag `name` is in a nested group.
+fn is_nested(name: &str) -> bool {
+    let mut keys = GROUPS.iter().flat_map(|(_, keys)| *keys);
+    keys.any(|(_, flag)| *flag == name)
+}
+
 fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
-    let nested = |name: &str| NESTED.iter().any(|(_, _, flag)| *flag == name);
-    match group {
-        "" => find(key).filter(|flag| {
-            !nested(key) && !NOT_IN_FILES.contains(&key) && flag.section != Section::Obsolete
-        }),
-        group => {
-            let (_, _, flag) = NESTED
-                .iter()
-                .find(|(name, inner, _)| *name == group && *inner == key)?;
-            find(flag)
-        }
+    if group.is_empty() {
+        let is_top_level = !is_nested(key) && !NOT_IN_FILES.contains(&key);
+        return find(key).filter(|flag| is_top_level && flag.section != Section::Obsolete);
     }
+    let (_, flag) = group_keys(group)?.iter().find(|(name, _)| *name == key)?;
+    find(flag)
 }
 
 /// Records the value of a legacy key from an older etcd version.

@@ -2,7 +2,8 @@
 
 use super::super::checks::Origin;
 use super::super::flags::FLAGS;
-use super::super::{Config, Outcome, parse as parse_arguments, texts};
+use super::super::testing::{outcome, rejection};
+use super::super::{Config, Outcome, texts};
 use super::*;
 
 fn config(text: &str) -> Result<Config, ConfigError> {
@@ -51,10 +52,8 @@ watch-progress-notify-interval: 60000000000
             ["http://localhost:2379"],
             "a file may set listen URLs without advertise URLs"
         );
-        assert_eq!(
-            (config.log.outputs.len(), config.cors.as_slice()),
-            (2, &["*".to_owned()][..])
-        );
+        assert_eq!(config.log.outputs.len(), 2);
+        assert_eq!(config.cors, ["*"]);
         assert_eq!(config.watch_progress_notify_interval.as_secs(), 60);
         assert_eq!(config.initial_cluster, "");
     }
@@ -165,20 +164,13 @@ fn equivalent_notations_parse_to_the_same_value() {
         "\"false\"",
         "0",
     ] {
-        assert!(
-            !config(&format!("pre-vote: {text}\t# why"))
-                .unwrap()
-                .pre_vote,
-            "{text}"
-        );
+        let config = config(&format!("pre-vote: {text}\t# why")).unwrap();
+        assert!(!config.pre_vote, "{text}");
     }
     for text in ["600000000000", "6e+11", "\"600000000000\"", "10m"] {
         let config = config(&format!("grpc-keepalive-interval: {text}")).unwrap();
-        assert_eq!(
-            config.grpc_keepalive_interval.unwrap().as_secs(),
-            600,
-            "{text}"
-        );
+        let interval = config.grpc_keepalive_interval.unwrap();
+        assert_eq!(interval.as_secs(), 600, "{text}");
     }
     for text in ["[stderr, stdout]", "\n- stderr\n- stdout", "stderr,stdout"] {
         let config = config(&format!("log-outputs: {text}")).unwrap();
@@ -326,38 +318,26 @@ fn byte_order_mark_and_utf_16_are_accepted() {
 
 #[test]
 fn every_flag_has_a_key_or_is_known_to_have_none() {
-    for flag in FLAGS
-        .iter()
-        .filter(|flag| flag.section != Section::Obsolete)
-    {
-        let nested = NESTED
-            .iter()
-            .any(|(group, key, name)| *name == flag.name && flag_for_key(group, key).is_some());
-        let flat = flag_for_key("", flag.name).is_some();
-        assert!(
-            nested ^ flat ^ NOT_IN_FILES.contains(&flag.name),
-            "{}",
-            flag.name
-        );
+    for (group, keys) in GROUPS {
+        for (key, name) in keys {
+            assert_eq!(flag_for_key(group, key).unwrap().name, *name);
+        }
+    }
+    let is_current = |flag: &&Flag| flag.section != Section::Obsolete;
+    for Flag { name, .. } in FLAGS.iter().filter(is_current) {
+        let (nested, flat) = (is_nested(name), flag_for_key("", name).is_some());
+        assert!(nested ^ flat ^ NOT_IN_FILES.contains(name), "{name}");
     }
 }
 
 #[test]
 fn unknown_keys_only_warn() {
     let mut notices = Vec::new();
-    parse(
-        "nosuch: 3\nclient-transport-security:\n  x: y\ncert-file: a\nv: 1\n",
-        &mut notices,
-    )
-    .unwrap();
-    let keys: Vec<_> = notices
-        .iter()
-        .map(|notice| notice.fields[0].1.as_str())
-        .collect();
-    assert_eq!(
-        keys,
-        ["nosuch", "client-transport-security.x", "cert-file", "v"]
-    );
+    let text = "nosuch: 3\nclient-transport-security:\n  x: y\ncert-file: a\nv: 1\n";
+    parse(text, &mut notices).unwrap();
+    let keys: Vec<_> = notices.iter().map(|notice| &notice.fields[0].1).collect();
+    let expected = ["nosuch", "client-transport-security.x", "cert-file", "v"];
+    assert_eq!(keys, expected);
 }
 
 #[test]
@@ -365,34 +345,18 @@ fn a_file_replaces_flags_and_variables() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("c.yml");
     std::fs::write(&path, "data-dir: d\n").unwrap();
-    let path = path.to_str().unwrap().to_owned();
-    let environment = [("ETCD_NAME".to_owned(), "a".to_owned())];
-    let by_flag = parse_arguments(
-        &["--name=b".to_owned(), format!("--config-file={path}")],
-        &environment,
-    );
-    let mut with_variable = environment.to_vec();
-    with_variable.push(("QUORATE_CONFIG_FILE".to_owned(), path));
-    let by_variable = parse_arguments(&["--name=b".to_owned()], &with_variable);
+    let path = path.to_str().unwrap();
+    let environment = [("ETCD_NAME", "a"), ("QUORATE_CONFIG_FILE", path)];
+    let by_flag = outcome(&format!("--name=b --config-file={path}"), &environment[..1]);
+    let by_variable = outcome("--name=b", &environment);
     for outcome in [by_flag, by_variable] {
         let Outcome::Run(config) = outcome else {
             panic!("{outcome:?}")
         };
-        assert_eq!(
-            (config.name.as_str(), config.data_dir.to_str()),
-            ("default", Some("d"))
-        );
+        assert_eq!(config.name, "default");
+        assert_eq!(config.data_dir, Path::new("d"));
     }
-    let missing = parse_arguments(&["--config-file=/nosuch/file".to_owned()], &[]);
-    let Outcome::Refused(refusal) = missing else {
-        panic!("{missing:?}")
-    };
-    assert!(
-        refusal
-            .error
-            .0
-            .starts_with("open /nosuch/file: No such file or directory"),
-        "{}",
-        refusal.error
-    );
+    let error = rejection("--config-file=/nosuch/file", &[]).error.0;
+    let expected = "open /nosuch/file: No such file or directory";
+    assert!(error.starts_with(expected), "{error}");
 }

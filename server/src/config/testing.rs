@@ -1,0 +1,43 @@
+//! Test helpers that build a configuration from a command line.
+
+use super::command_line::{self, CommandLine};
+use super::settings::Settings;
+use super::{Config, ConfigRejection, Outcome, parse};
+
+/// Splits a command line at whitespace.
+pub(crate) fn arguments(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+pub(super) fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+    let owned = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
+    pairs.iter().map(owned).collect()
+}
+
+/// Parses a command line without validating it.
+pub(super) fn flags(line: &str) -> Settings {
+    match command_line::parse(&arguments(line)) {
+        Ok(CommandLine::Flags(settings)) => settings,
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+pub(super) fn outcome(line: &str, environment: &[(&str, &str)]) -> Outcome {
+    parse(&arguments(line), &variables(environment))
+}
+
+/// Returns the configuration for a command line that must be valid.
+pub(crate) fn config(line: &str) -> Config {
+    match outcome(line, &[]) {
+        Outcome::Run(config) => *config,
+        other => panic!("{line}: {other:?}"),
+    }
+}
+
+/// Returns the rejection of a command line that must fail validation.
+pub(crate) fn rejection(line: &str, environment: &[(&str, &str)]) -> ConfigRejection {
+    match outcome(line, environment) {
+        Outcome::Refused(rejection) => rejection,
+        other => panic!("{line}: {other:?}"),
+    }
+}
