@@ -41,6 +41,11 @@ pub(crate) mod io_handshakes {
 }
 
 #[rustfmt::skip]
+pub(crate) mod metrics {
+    #[doc(hidden)] pub use crate::metrics::ThreadMetrics as CoreMetrics;
+}
+
+#[rustfmt::skip]
 pub(crate) mod spans {
     #[doc(hidden)] pub use crate::spans::TraceContext as Inside;
     #[doc(hidden)] pub use crate::spans::StreamedRange as Streamed;
@@ -93,6 +98,7 @@ impl crate::metrics::Client {
 
 #[rustfmt::skip]
 impl crate::metrics::Metrics {
+    #[doc(hidden)] pub fn core(&self) -> &crate::metrics::ThreadMetrics { self.thread() }
     #[doc(hidden)] pub fn health_checked(&self, kind: &'static str, name: &'static str, succeeded: bool) { self.record_health_check(kind, name, succeeded) }
 }
 

@@ -1,8 +1,9 @@
 //! Metrics of the built-in continuous backup.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Instant;
 
+use super::lock;
 use super::value::{Counter, Gauge};
 
 /// The state of a member's continuous backup.
@@ -29,17 +30,11 @@ impl BackupMetrics {
     /// Sets the time of the oldest write that has not been backed up. Pass `None` if the backup is
     /// current or this member is not the leader.
     pub fn set_oldest_pending_write(&self, since: Option<Instant>) {
-        *self
-            .oldest_pending_write
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = since;
+        *lock(&self.oldest_pending_write) = since;
     }
 
     /// Returns the time of the oldest write that has not been backed up, if any.
     pub fn oldest_pending_write(&self) -> Option<Instant> {
-        *self
-            .oldest_pending_write
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.oldest_pending_write)
     }
 }

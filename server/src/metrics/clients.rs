@@ -14,8 +14,10 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::mem;
 use std::ops::AddAssign;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use super::lock;
 
 /// The capacity of a sketch.
 const CLIENTS_MAX: usize = 64;
@@ -128,16 +130,12 @@ impl AddAssign for Cost {
 impl Costs {
     /// Adds `cost` to the client's total for the current period.
     pub fn add(&self, client: &Arc<Client>, cost: Cost) {
-        self.lock().current.add(client, cost);
+        lock(&self.0).current.add(client, cost);
     }
 
     /// Rotates the periods and discards expired costs. `now` is the time since startup.
     pub(crate) fn advance(&self, now: Duration) {
-        self.lock().advance(now);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Periods> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).advance(now);
     }
 }
 
@@ -168,24 +166,17 @@ impl Sketch {
             entries.swap(index, index.saturating_sub(1));
             return;
         }
-        let client = Arc::clone(client);
-        if entries.len() < CLIENTS_MAX {
-            let weight = cost.time;
-            entries.push(Entry {
-                client,
-                cost,
-                weight,
-            });
-            return;
-        }
-        let lightest = entries.iter_mut().min_by_key(|entry| entry.weight);
-        let lightest = lightest.expect("a full sketch has entries");
-        let weight = lightest.weight + cost.time;
-        *lightest = Entry {
-            client,
+        let mut entry = Entry {
+            client: Arc::clone(client),
             cost,
-            weight,
+            weight: cost.time,
         };
+        if entries.len() < CLIENTS_MAX {
+            entries.push(entry);
+        } else if let Some(lightest) = entries.iter_mut().min_by_key(|entry| entry.weight) {
+            entry.weight += lightest.weight;
+            *lightest = entry;
+        }
     }
 }
 
@@ -201,7 +192,7 @@ pub(super) fn top_clients<'a>(
 ) -> (Vec<(Arc<Client>, Cost)>, Duration) {
     let mut sums = BTreeMap::<Arc<Client>, Cost>::new();
     for costs in per_thread {
-        let mut periods = costs.lock();
+        let mut periods = lock(&costs.0);
         periods.advance(now);
         for entry in periods.current.0.iter().chain(&periods.previous.0) {
             *sums.entry(Arc::clone(&entry.client)).or_default() += entry.cost;
@@ -238,24 +229,19 @@ mod tests {
         let costs = Costs::default();
         let heavy_hitter = Arc::new(Client::anonymous("greedy", ""));
         for number in 0..20_000 {
-            let other = Arc::new(Client::anonymous(
-                &format!("10.0.{}.{}", number / 200, number % 200),
-                "",
-            ));
+            let address = format!("10.0.{}.{}", number / 200, number % 200);
+            let other = Arc::new(Client::anonymous(&address, ""));
             costs.add(&other, cost(10));
             if number % 10 == 0 {
                 costs.add(&heavy_hitter, cost(10));
             }
         }
-        assert!(costs.lock().current.0.len() <= CLIENTS_MAX);
+        assert!(lock(&costs.0).current.0.len() <= CLIENTS_MAX);
         let top = top_request_counts(&costs, Duration::ZERO);
         assert_eq!(top.len(), TOP_CLIENTS_MAX);
         assert_eq!(top[0].0, "greedy");
         let counted = top[0].1;
-        assert!(
-            (1_500..=2_000).contains(&counted),
-            "counted {counted} of 2,000 requests"
-        );
+        assert!((1_500..=2_000).contains(&counted), "{counted} of 2,000");
     }
 
     #[test]
@@ -278,11 +264,8 @@ mod tests {
         assert_eq!(top_request_counts(&costs, at(59)).len(), 1);
         assert_eq!(top_request_counts(&costs, at(60)).len(), 0);
         costs.add(&client, cost(1));
-        assert_eq!(
-            top_request_counts(&costs, at(1_000)).len(),
-            0,
-            "costs must also expire across skipped periods"
-        );
+        // Costs also expire across skipped periods.
+        assert_eq!(top_request_counts(&costs, at(1_000)).len(), 0);
         let (_, window) = top_clients([&costs].into_iter(), at(1_000));
         assert_eq!(window, at(1_000 - 32 * 30));
     }

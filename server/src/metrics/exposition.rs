@@ -5,28 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use super::value::HistogramSnapshot;
+use super::value::{Counter, Gauge, HistogramSnapshot};
 
 /// The HTTP `Content-Type` of the `/metrics` response.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
-
-/// The metric type on a family's `# TYPE` line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
-    Counter,
-    Gauge,
-    Histogram,
-}
-
-impl Type {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-        }
-    }
-}
 
 /// Label (name, value) pairs, which must be sorted by name.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
@@ -38,7 +20,8 @@ pub(super) struct Exposition {
 }
 
 struct Family {
-    kind: Type,
+    /// The metric type on the `# TYPE` line.
+    kind: &'static str,
     help: &'static str,
     /// The lines of all samples, in insertion order. One shared buffer is used, because a scrape
     /// has thousands of samples and an allocation for each would double its cost.
@@ -53,33 +36,77 @@ struct Sample {
     lines: Range<usize>,
 }
 
-impl Exposition {
-    /// Adds a counter or gauge sample.
-    pub(super) fn number(
-        &mut self,
-        name: &'static str,
-        kind: Type,
-        help: &'static str,
-        labels: Labels<'_>,
-        value: f64,
-    ) {
-        self.family(name, kind, help).add(|out| {
-            out.push_str(name);
-            let labels = push_braced(out, labels);
+/// A sample that is being described. `counter`, `gauge` or `histogram` adds it to the exposition.
+#[must_use]
+pub(super) struct SampleBuilder<'a> {
+    exposition: &'a mut Exposition,
+    name: &'static str,
+    help: &'static str,
+    labels: Labels<'a>,
+}
+
+/// The value of a counter or gauge sample.
+pub(super) trait SampleValue {
+    /// Returns the number to export, or `None` to omit the sample.
+    fn number(self) -> Option<f64>;
+}
+
+/// Implements [`SampleValue`] from rows of the form `type: |value| number`.
+macro_rules! sample_values {
+    ($($type:ty: |$value:ident| $number:expr,)*) => {$(
+        impl SampleValue for $type {
+            fn number(self) -> Option<f64> {
+                let $value = self;
+                $number
+            }
+        }
+    )*};
+}
+
+sample_values! {
+    f64: |value| Some(value),
+    u64: |value| Some(value as f64),
+    i64: |value| Some(value as f64),
+    bool: |value| Some(f64::from(value)),
+    &Counter: |counter| counter.value().number(),
+    &Gauge: |gauge| gauge.value().number(),
+    Option<f64>: |value| value,
+    Option<u64>: |value| value?.number(),
+}
+
+impl<'a> SampleBuilder<'a> {
+    pub(super) fn help(self, help: &'static str) -> Self {
+        Self { help, ..self }
+    }
+
+    pub(super) fn labels(self, labels: Labels<'a>) -> Self {
+        Self { labels, ..self }
+    }
+
+    pub(super) fn counter(self, value: impl SampleValue) {
+        self.add_number("counter", value.number());
+    }
+
+    pub(super) fn gauge(self, value: impl SampleValue) {
+        self.add_number("gauge", value.number());
+    }
+
+    fn add_number(self, kind: &'static str, value: Option<f64>) {
+        let Some(value) = value else { return };
+        let family = self.exposition.family(self.name, kind, self.help);
+        family.add(|out| {
+            out.push_str(self.name);
+            let labels = push_braced(out, self.labels);
             push_value(out, value);
             labels
         });
     }
 
-    /// Adds a histogram sample: its cumulative buckets, sum and count.
-    pub(super) fn histogram(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        labels: Labels<'_>,
-        snapshot: &HistogramSnapshot,
-    ) {
-        self.family(name, Type::Histogram, help).add(|out| {
+    /// Adds the histogram's cumulative buckets, sum and count.
+    pub(super) fn histogram(self, snapshot: &HistogramSnapshot) {
+        let Self { name, labels, .. } = self;
+        let family = self.exposition.family(name, "histogram", self.help);
+        family.add(|out| {
             let mut first = None;
             let mut cumulative = 0;
             let bounds = snapshot.buckets.bounds.iter().copied();
@@ -103,6 +130,18 @@ impl Exposition {
             first.expect("a histogram always has a +Inf bucket")
         });
     }
+}
+
+impl Exposition {
+    /// Starts a sample of the metric `name`.
+    pub(super) fn metric(&mut self, name: &'static str) -> SampleBuilder<'_> {
+        SampleBuilder {
+            exposition: self,
+            name,
+            help: "",
+            labels: &[],
+        }
+    }
 
     /// Renders all families, sorted by name, with each family's samples sorted by labels.
     pub(super) fn into_text(self) -> String {
@@ -112,39 +151,26 @@ impl Exposition {
         });
         let mut text = String::with_capacity(bytes.sum());
         for (name, mut family) in self.families {
-            let kind = family.kind.as_str();
-            for part in [
-                "# HELP ",
-                name,
-                " ",
-                family.help,
-                "\n# TYPE ",
-                name,
-                " ",
-                kind,
-                "\n",
-            ] {
-                text.push_str(part);
-            }
+            let Family { kind, help, .. } = family;
+            text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
             let lines = &family.lines;
             let labels = |sample: &Sample| &lines[sample.labels.clone()];
             family.samples.sort_by(|a, b| labels(a).cmp(labels(b)));
-            text.extend(
-                family
-                    .samples
-                    .iter()
-                    .map(|sample| &lines[sample.lines.clone()]),
-            );
+            for sample in &family.samples {
+                text.push_str(&lines[sample.lines.clone()]);
+            }
         }
         text
     }
 
-    fn family(&mut self, name: &'static str, kind: Type, help: &'static str) -> &mut Family {
+    fn family(
+        &mut self,
+        name: &'static str,
+        kind: &'static str,
+        help: &'static str,
+    ) -> &mut Family {
         let family = self.families.entry(name).or_insert_with(|| {
-            assert!(
-                !help.contains(['\\', '\n']),
-                "a help text must not contain newlines or backslashes"
-            );
+            assert!(!help.contains(['\\', '\n']), "{name}: unescaped help text");
             Family {
                 kind,
                 help,
@@ -180,10 +206,7 @@ fn push_braced(out: &mut String, labels: Labels<'_>) -> Range<usize> {
 
 /// Appends `a="1",b="2"`, and returns the range that it occupies.
 fn push_labels(out: &mut String, labels: Labels<'_>) -> Range<usize> {
-    debug_assert!(
-        labels.is_sorted(),
-        "labels must be sorted by name: {labels:?}"
-    );
+    debug_assert!(labels.is_sorted(), "unsorted labels: {labels:?}");
     let start = out.len();
     for (name, value) in labels {
         if out.len() > start {
@@ -271,22 +294,16 @@ mod tests {
 
     #[test]
     fn families_and_samples_are_sorted() {
-        let mut exposition = Exposition::default();
-        exposition.number("b", Type::Gauge, "B.", &[], 1.5);
-        exposition.number(
-            "a_total",
-            Type::Counter,
-            "A.",
-            &[("c", "x\"y\n"), ("z", "1")],
-            3.0,
-        );
-        exposition.number(
-            "a_total",
-            Type::Counter,
-            "A.",
-            &[("c", "a"), ("z", "0")],
-            4.0,
-        );
+        let mut out = Exposition::default();
+        out.metric("b").help("B.").gauge(1.5);
+        out.metric("a_total")
+            .help("A.")
+            .labels(&[("c", "x\"y\n"), ("z", "1")])
+            .counter(3.0);
+        out.metric("a_total")
+            .help("A.")
+            .labels(&[("c", "a"), ("z", "0")])
+            .counter(4.0);
         let histogram = Histogram::new(Buckets {
             bounds: &[0.5, 1.0],
             unit: 0.25,
@@ -294,9 +311,12 @@ mod tests {
         for units in [1, 3, 9] {
             histogram.observe_units(units);
         }
-        exposition.histogram("h", "H.", &[("t", "v")], &histogram.snapshot());
+        out.metric("h")
+            .help("H.")
+            .labels(&[("t", "v")])
+            .histogram(&histogram.snapshot());
         assert_eq!(
-            exposition.into_text(),
+            out.into_text(),
             "# HELP a_total A.\n# TYPE a_total counter\n\
              a_total{c=\"a\",z=\"0\"} 4\na_total{c=\"x\\\"y\\n\",z=\"1\"} 3\n\
              # HELP b B.\n# TYPE b gauge\nb 1.5\n\

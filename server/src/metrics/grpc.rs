@@ -77,12 +77,9 @@ pub fn method_index(path: &str) -> Option<usize> {
 }
 
 /// The buckets of `grpc_server_handling_seconds`.
-const HANDLING_BUCKETS: Buckets = Buckets {
-    bounds: &[
-        0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-    ],
-    unit: 1e-9,
-};
+const HANDLING_BUCKETS: Buckets = Buckets::seconds(&[
+    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+]);
 
 /// The metrics of one gRPC method.
 #[derive(Debug)]
@@ -131,10 +128,8 @@ mod tests {
     #[test]
     fn every_method_is_found_by_its_path() {
         for (index, method) in METHODS.iter().enumerate() {
-            assert_eq!(
-                method_index(&format!("/{}/{}", method.service, method.name)),
-                Some(index)
-            );
+            let path = format!("/{}/{}", method.service, method.name);
+            assert_eq!(method_index(&path), Some(index));
         }
         assert_eq!(method_index("/v3lockpb.Lock/Lock"), None);
     }
@@ -147,14 +142,7 @@ mod tests {
         }
         let handled =
             |name| method.handled[CODES.iter().position(|code| *code == name).unwrap()].value();
-        assert_eq!(
-            (
-                handled("OK"),
-                handled("Unauthenticated"),
-                handled("Unknown")
-            ),
-            (1, 1, 2)
-        );
+        assert_eq!(["OK", "Unauthenticated", "Unknown"].map(handled), [1, 1, 2]);
         assert_eq!(method.handling.unwrap().snapshot().count(), 4);
     }
 }

@@ -1,6 +1,6 @@
 //! Prometheus metrics, under etcd's metric names.
 //!
-//! [`exposition`] writes the Prometheus text format byte for byte as etcd's Go client does. The
+//! `exposition` writes the Prometheus text format byte for byte as etcd's Go client does. The
 //! existing Rust crates do not: they rename counters or format numbers differently. State that the
 //! member already tracks (leader, revisions, sizes) is not duplicated here, but passed in as
 //! [`Gauges`] on each scrape.
@@ -24,12 +24,13 @@ mod value;
 mod work;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use quorate_core::types::MemberId;
 
 use self::per_thread::ThreadShards;
+use self::value::doubling;
 use crate::config::FeatureGates;
 use crate::vitals::Vitals;
 
@@ -37,46 +38,24 @@ pub use self::backups::BackupMetrics;
 pub use self::clients::{Client, Cost, Costs};
 pub use self::exposition::CONTENT_TYPE;
 pub use self::grpc::{CODES, METHODS, Method, MethodMetrics, MethodType, method_index};
-/// An alias of [`ThreadMetrics`], kept for compatibility.
-pub use self::per_thread::ThreadMetrics as CoreMetrics;
 pub use self::per_thread::{REQUEST_TYPES, ThreadMetrics};
 pub use self::render::render_start;
 pub use self::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
 pub use self::work::WorkMetrics;
+pub use crate::compat::metrics::*;
 pub use crate::process::file_descriptor_limit;
 
 /// Exponential latency buckets from 1 ms to 8 s.
-const FROM_1_MS: Buckets = Buckets {
-    bounds: &[
-        0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096,
-        8.192,
-    ],
-    unit: 1e-9,
-};
+const FROM_1_MS: Buckets = Buckets::seconds(&doubling::<14>(0.001));
 
 /// Exponential latency buckets from 100 µs to 3 s.
-const FROM_100_US_TO_3_S: Buckets = Buckets {
-    bounds: &[
-        0.0001, 0.0002, 0.0004, 0.0008, 0.0016, 0.0032, 0.0064, 0.0128, 0.0256, 0.0512, 0.1024,
-        0.2048, 0.4096, 0.8192, 1.6384, 3.2768,
-    ],
-    unit: 1e-9,
-};
+const FROM_100_US_TO_3_S: Buckets = Buckets::seconds(&doubling::<16>(0.0001));
 
 /// Exponential latency buckets from 10 ms to 164 s.
-const FROM_10_MS: Buckets = Buckets {
-    bounds: &[
-        0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 81.92,
-        163.84,
-    ],
-    unit: 1e-9,
-};
+const FROM_10_MS: Buckets = Buckets::seconds(&doubling::<15>(0.01));
 
 /// Exponential latency buckets from 100 ms to 51 s.
-const FROM_100_MS_TO_51_S: Buckets = Buckets {
-    bounds: &[0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2],
-    unit: 1e-9,
-};
+const FROM_100_MS_TO_51_S: Buckets = Buckets::seconds(&doubling::<10>(0.1));
 
 /// The member's properties that stay constant while it runs.
 #[derive(Clone, Debug)]
@@ -344,33 +323,39 @@ impl Metrics {
         self.threads.current()
     }
 
-    /// An alias of [`Self::thread`], kept for compatibility.
-    pub fn core(&self) -> &ThreadMetrics {
-        self.thread()
-    }
-
     /// Returns the metrics for `peer`, creating them if needed. This takes a lock, so callers
     /// should cache the handle.
     pub fn peer(&self, peer: MemberId) -> Arc<PeerMetrics> {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(peers.entry(peer).or_default())
+        Arc::clone(lock(&self.peers).entry(peer).or_default())
     }
 
     /// Records the result of the check `name`. `kind` identifies the endpoint, `/livez` or
     /// `/readyz`.
     pub fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
-        let mut checks = self
-            .health_checks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut checks = lock(&self.health_checks);
         let check = checks.entry((kind, name)).or_default();
         check.last_succeeded = succeeded;
-        *(if succeeded {
-            &mut check.succeeded
+        if succeeded {
+            check.succeeded += 1;
         } else {
-            &mut check.failed
-        }) += 1;
+            check.failed += 1;
+        }
     }
+
+    /// Creates the metrics of member 1 with default settings.
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Self {
+        Self::new(Identity {
+            member: MemberId(1),
+            gates: FeatureGates::default(),
+            extensive: false,
+        })
+    }
+}
+
+/// Locks a mutex and ignores poisoning, because metrics stay usable after a partial update.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

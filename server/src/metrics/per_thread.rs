@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::clients::{self, Client, Cost, Costs};
 use super::grpc::{METHODS, MethodMetrics, method_index};
-use super::value::{Buckets, Counter, Histogram};
-use super::{FROM_1_MS, HistogramSnapshot};
+use super::value::{Buckets, Counter, Histogram, doubling};
+use super::{FROM_1_MS, HistogramSnapshot, lock};
 
 /// The values of the `type` label of `etcd_server_request_duration_seconds`.
 pub const REQUEST_TYPES: [&str; 32] = [
@@ -53,13 +53,7 @@ const CLIENT_VERSIONS_MAX: usize = 64;
 const CLIENT_VERSION_BYTES_MAX: usize = 64;
 
 /// Exponential latency buckets from 100 µs to 52 s.
-pub(super) const FROM_100_US: Buckets = Buckets {
-    bounds: &[
-        0.0001, 0.0002, 0.0004, 0.0008, 0.0016, 0.0032, 0.0064, 0.0128, 0.0256, 0.0512, 0.1024,
-        0.2048, 0.4096, 0.8192, 1.6384, 3.2768, 6.5536, 13.1072, 26.2144, 52.4288,
-    ],
-    unit: 1e-9,
-};
+pub(super) const FROM_100_US: Buckets = Buckets::seconds(&doubling::<20>(0.0001));
 
 /// One thread's shard of the hot-path metrics.
 #[derive(Debug)]
@@ -158,10 +152,7 @@ impl ThreadMetrics {
 
     /// Counts a request by the API version that the client reported. `kind` is `unary` or `stream`.
     pub fn client_request(&self, version: Option<&str>, kind: &'static str) {
-        let mut requests = self
-            .client_requests
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut requests = lock(&self.client_requests);
         let version = version
             .filter(|version| version.len() <= CLIENT_VERSION_BYTES_MAX)
             .unwrap_or("unknown");
@@ -214,10 +205,8 @@ impl ThreadShards {
 
     /// Sums a counter over all shards.
     pub(super) fn sum(&self, counter: impl Fn(&ThreadMetrics) -> &Counter) -> u64 {
-        self.assigned()
-            .iter()
-            .map(|thread| counter(thread).value())
-            .sum()
+        let shards = self.assigned().iter();
+        shards.map(|thread| counter(thread).value()).sum()
     }
 
     /// Merges a histogram over all shards.
@@ -225,10 +214,8 @@ impl ThreadShards {
         &self,
         histogram: impl Fn(&ThreadMetrics) -> &Histogram,
     ) -> HistogramSnapshot {
-        let mut snapshots = self
-            .assigned()
-            .iter()
-            .map(|thread| histogram(thread).snapshot());
+        let shards = self.assigned().iter();
+        let mut snapshots = shards.map(|thread| histogram(thread).snapshot());
         let mut total = snapshots.next().expect("at least one shard is assigned");
         snapshots.for_each(|snapshot| total.add(&snapshot));
         total
@@ -252,10 +239,8 @@ impl ThreadShards {
     pub(super) fn handling(&self, method: usize) -> Option<HistogramSnapshot> {
         self.shards[0].methods[method].handling.as_ref()?;
         Some(self.histogram(|thread| {
-            thread.methods[method]
-                .handling
-                .as_ref()
-                .expect("all shards have the same `extensive` setting")
+            let handling = thread.methods[method].handling.as_ref();
+            handling.expect("all shards have the same `extensive` setting")
         }))
     }
 
@@ -270,11 +255,7 @@ impl ThreadShards {
     pub(super) fn client_requests(&self) -> BTreeMap<(String, &'static str), u64> {
         let mut total = BTreeMap::new();
         for thread in self.assigned() {
-            let requests = thread
-                .client_requests
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            for (key, count) in requests.iter() {
+            for (key, count) in lock(&thread.client_requests).iter() {
                 *total.entry(key.clone()).or_default() += count;
             }
         }
@@ -292,16 +273,11 @@ mod tests {
         std::thread::scope(|scope| {
             for _ in 0..2 * THREADS_MAX {
                 scope.spawn(|| {
-                    threads
-                        .current()
-                        .method_at("/etcdserverpb.KV/Put")
-                        .unwrap()
-                        .started
-                        .increment();
-                    threads
-                        .current()
-                        .request_done("Put", true, Duration::from_millis(3));
-                    threads.current().client_request(Some("3.7"), "unary");
+                    let thread = threads.current();
+                    let put = thread.method_at("/etcdserverpb.KV/Put").unwrap();
+                    put.started.increment();
+                    thread.request_done("Put", true, Duration::from_millis(3));
+                    thread.client_request(Some("3.7"), "unary");
                 });
             }
         });
@@ -309,10 +285,8 @@ mod tests {
         let put = method_index("/etcdserverpb.KV/Put").unwrap();
         assert_eq!(threads.sum(|thread| &thread.method(put).started), count);
         assert_eq!(threads.request_duration(2, true).count(), count);
-        assert_eq!(
-            threads.client_requests()[&("3.7".to_owned(), "unary")],
-            count
-        );
+        let requests = threads.client_requests();
+        assert_eq!(requests[&("3.7".to_owned(), "unary")], count);
     }
 
     #[test]

@@ -57,6 +57,25 @@ pub struct Buckets {
     pub unit: f64,
 }
 
+impl Buckets {
+    /// Returns a layout that observes nanoseconds and exports seconds.
+    pub(super) const fn seconds(bounds: &'static [f64]) -> Self {
+        Self { bounds, unit: 1e-9 }
+    }
+}
+
+/// Returns `N` bounds that start at `first` and double each time. Doubling a float is exact, so
+/// they print like the decimal bounds in etcd's output.
+pub(super) const fn doubling<const N: usize>(first: f64) -> [f64; N] {
+    let mut bounds = [first; N];
+    let mut index = 1;
+    while index < N {
+        bounds[index] = 2.0 * bounds[index - 1];
+        index += 1;
+    }
+    bounds
+}
+
 /// A histogram with fixed buckets.
 #[derive(Debug)]
 pub struct Histogram {
@@ -95,13 +114,10 @@ impl Histogram {
 
     /// Returns a copy of the current counts and sum.
     pub fn snapshot(&self) -> HistogramSnapshot {
+        let counts = self.counts.iter();
         HistogramSnapshot {
             buckets: self.buckets,
-            counts: self
-                .counts
-                .iter()
-                .map(|count| count.load(Ordering::Relaxed))
-                .collect(),
+            counts: counts.map(|count| count.load(Ordering::Relaxed)).collect(),
             sum: self.sum.load(Ordering::Relaxed),
         }
     }
@@ -121,11 +137,7 @@ pub struct HistogramSnapshot {
 impl HistogramSnapshot {
     /// Merges `other`, which must have the same buckets, into this histogram.
     pub fn add(&mut self, other: &Self) {
-        assert_eq!(
-            self.counts.len(),
-            other.counts.len(),
-            "histograms of one family share their bounds"
-        );
+        assert_eq!(self.counts.len(), other.counts.len(), "buckets differ");
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
         }
@@ -144,18 +156,13 @@ mod tests {
 
     #[test]
     fn bucket_upper_bounds_are_inclusive() {
-        let histogram = Histogram::new(Buckets {
-            bounds: &[0.001, 0.002],
-            unit: 1e-9,
-        });
+        let histogram = Histogram::new(Buckets::seconds(&[0.001, 0.002]));
         for micros in [1, 1_000, 1_001, 2_000, 2_001, 9_000] {
             histogram.observe(Duration::from_micros(micros));
         }
         let snapshot = histogram.snapshot();
-        assert_eq!(
-            (snapshot.counts.as_slice(), snapshot.count()),
-            (&[2, 2, 2][..], 6)
-        );
+        assert_eq!(snapshot.counts, [2, 2, 2]);
+        assert_eq!(snapshot.count(), 6);
         assert_eq!(snapshot.sum, 15_003_000);
     }
 }

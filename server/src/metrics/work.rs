@@ -2,15 +2,15 @@
 //! snapshots.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quorate_core::node::{Applied, Counts, LEASE_TTL_BOUNDS};
 
 use super::backups::BackupMetrics;
 use super::per_thread::FROM_100_US;
-use super::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot};
-use super::{FROM_1_MS, FROM_100_MS_TO_51_S};
+use super::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot, doubling};
+use super::{FROM_1_MS, FROM_100_MS_TO_51_S, lock};
 
 /// etcd's values for the `op` label of the apply latency. The most frequent come first, because the
 /// lookup is linear.
@@ -51,67 +51,26 @@ pub(super) const OPERATIONS: [&str; 30] = [
 const REASONS_MAX: usize = 32;
 
 /// Exponential latency buckets from 10 ms to 655 s.
-const FROM_10_MS_TO_655_S: Buckets = Buckets {
-    bounds: &[
-        0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 81.92,
-        163.84, 327.68, 655.36,
-    ],
-    unit: 1e-9,
-};
+const FROM_10_MS_TO_655_S: Buckets = Buckets::seconds(&doubling::<17>(0.01));
 
 /// Exponential latency buckets from 100 ms to 410 s.
-const FROM_100_MS_TO_410_S: Buckets = Buckets {
-    bounds: &[
-        0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2, 102.4, 204.8, 409.6,
-    ],
-    unit: 1e-9,
-};
+const FROM_100_MS_TO_410_S: Buckets = Buckets::seconds(&doubling::<13>(0.1));
 
 /// Exponential latency buckets from 100 ms to 820 s, exported in milliseconds.
 const FROM_100_MS_IN_MS: Buckets = Buckets {
-    bounds: &[
-        100.0, 200.0, 400.0, 800.0, 1600.0, 3200.0, 6400.0, 12_800.0, 25_600.0, 51_200.0,
-        102_400.0, 204_800.0, 409_600.0, 819_200.0,
-    ],
+    bounds: &doubling::<14>(100.0),
     unit: 1e-6,
 };
 
 /// Buckets for lease TTLs, in seconds.
 const LEASE_TTLS: Buckets = Buckets {
-    bounds: &[
-        1.0,
-        2.0,
-        4.0,
-        8.0,
-        16.0,
-        32.0,
-        64.0,
-        128.0,
-        256.0,
-        512.0,
-        1024.0,
-        2048.0,
-        4096.0,
-        8192.0,
-        16_384.0,
-        32_768.0,
-        65_536.0,
-        131_072.0,
-        262_144.0,
-        524_288.0,
-        1_048_576.0,
-        2_097_152.0,
-        4_194_304.0,
-        8_388_608.0,
-    ],
+    bounds: &doubling::<LEASE_TTL_BOUNDS>(1.0),
     unit: 1.0,
 };
 
 /// Buckets for the number of items in a batch.
 const BATCH_SIZES: Buckets = Buckets {
-    bounds: &[
-        1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0,
-    ],
+    bounds: &doubling::<13>(1.0),
     unit: 1.0,
 };
 
@@ -137,11 +96,11 @@ pub struct WorkMetrics {
     pub wal_bytes: Counter,
 
     /// The duration of `Defragment` calls, each of which writes a checkpoint.
-    defragmentation: Histogram,
+    pub(super) defragmentation: Histogram,
     /// The time for which each defragmentation blocked requests. Always zero in Quorate.
-    defragmentation_blocking: Histogram,
+    pub(super) defragmentation_blocking: Histogram,
     /// The number of defragmentations in progress.
-    defragmenting: Gauge,
+    pub(super) defragmenting: Gauge,
 
     /// The number of snapshot bytes spooled to a temporary file because the client read too slowly.
     pub backup_spilled: Counter,
@@ -193,10 +152,7 @@ impl WorkMetrics {
     /// Publishes the node's counters; the node's driver calls this after each batch. If a
     /// compaction has just finished, returns its duration.
     pub fn publish(&self, counts: Counts) -> Option<Duration> {
-        let before = std::mem::replace(
-            &mut *self.counts.lock().unwrap_or_else(PoisonError::into_inner),
-            counts,
-        );
+        let before = std::mem::replace(&mut *lock(&self.counts), counts);
         if (before.compactions, before.is_compacting) != (counts.compactions, counts.is_compacting)
         {
             return self.time_compaction(&before, &counts);
@@ -206,7 +162,7 @@ impl WorkMetrics {
 
     /// Returns the most recently published counters.
     pub fn counts(&self) -> Counts {
-        *self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.counts)
     }
 
     /// Records a request's apply latency, and counts it as slow if it exceeds `slow_threshold`.
@@ -231,22 +187,9 @@ impl WorkMetrics {
         }
     }
 
-    /// Returns the durations of completed defragmentations, and the number in progress.
-    pub(super) fn defragmentations(&self) -> (HistogramSnapshot, i64) {
-        (self.defragmentation.snapshot(), self.defragmenting.value())
-    }
-
-    /// Returns the times for which defragmentations blocked requests.
-    pub(super) fn defragmentations_blocking(&self) -> HistogramSnapshot {
-        self.defragmentation_blocking.snapshot()
-    }
-
     /// Counts a rejected learner promotion under `reason`.
     pub fn promotion_refused(&self, reason: &str) {
-        let mut refused = self
-            .promotions_refused
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut refused = lock(&self.promotions_refused);
         let reason = if refused.contains_key(reason) || refused.len() < REASONS_MAX {
             reason
         } else {
@@ -257,11 +200,7 @@ impl WorkMetrics {
 
     /// Returns the number of rejected promotions for each reason.
     pub(super) fn promotions_refused(&self) -> BTreeMap<String, u64> {
-        let refused = self
-            .promotions_refused
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        refused.clone()
+        lock(&self.promotions_refused).clone()
     }
 
     /// Returns the apply latencies for an index into [`OPERATIONS`].
@@ -272,10 +211,7 @@ impl WorkMetrics {
     /// Tracks the start and end of compactions, and returns the duration when one ends. Overlapping
     /// compactions are timed as one.
     fn time_compaction(&self, before: &Counts, now: &Counts) -> Option<Duration> {
-        let mut started_at = self
-            .compaction_started_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut started_at = lock(&self.compaction_started_at);
         if !before.is_compacting && started_at.is_none() {
             *started_at = Some(Instant::now());
         }
@@ -314,11 +250,6 @@ impl Drop for Defragmenting<'_> {
 
 /// Converts the node's counts of granted lease TTLs to a histogram.
 pub(super) fn lease_ttls(counts: &Counts) -> HistogramSnapshot {
-    assert_eq!(
-        LEASE_TTLS.bounds.len(),
-        LEASE_TTL_BOUNDS,
-        "the node must use the same TTL buckets"
-    );
     HistogramSnapshot {
         buckets: LEASE_TTLS,
         counts: counts.lease_ttls.to_vec(),
@@ -340,11 +271,7 @@ mod tests {
         };
         work.publish(counts(1, true));
         work.publish(counts(2, true));
-        assert_eq!(
-            work.compaction.snapshot().count(),
-            0,
-            "the compaction is still in progress"
-        );
+        assert_eq!(work.compaction.snapshot().count(), 0, "still in progress");
         work.publish(counts(2, false));
         assert_eq!(work.compaction.snapshot().count(), 1);
         assert!(work.compaction_ended.value() > 1_700_000_000);
@@ -363,12 +290,9 @@ mod tests {
             succeeded: true,
             took: duration,
         };
-        let slow_threshold = Duration::from_millis(100);
-        work.request_applied(&put(slow_threshold), slow_threshold);
-        work.request_applied(
-            &put(slow_threshold + Duration::from_millis(1)),
-            slow_threshold,
-        );
+        let threshold = Duration::from_millis(100);
+        work.request_applied(&put(threshold), threshold);
+        work.request_applied(&put(threshold + Duration::from_millis(1)), threshold);
         assert_eq!(work.apply_duration(0, true).count(), 2);
         assert_eq!(work.slow_applies.value(), 1);
     }
@@ -377,12 +301,12 @@ mod tests {
     fn canceled_defragmentation_is_not_counted_as_in_progress() {
         let work = WorkMetrics::default();
         let defragmenting = work.defragment();
-        assert_eq!(work.defragmentations().1, 1);
+        assert_eq!(work.defragmenting.value(), 1);
         drop(defragmenting);
         work.defragment().done();
-        let (durations, in_progress) = work.defragmentations();
-        assert_eq!((durations.count(), in_progress), (1, 0));
-        assert_eq!(work.defragmentations_blocking().count(), 1);
+        assert_eq!(work.defragmentation.snapshot().count(), 1);
+        assert_eq!(work.defragmenting.value(), 0);
+        assert_eq!(work.defragmentation_blocking.snapshot().count(), 1);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Renders per-client rate metrics for the most expensive clients.
 
-use super::super::exposition::{Exposition, Type};
-use super::super::{Cost, Metrics};
 use crate::clock::stopwatch;
+use crate::metrics::exposition::Exposition;
+use crate::metrics::{Cost, Metrics};
 
 /// A metric's name, its help text, and a function that extracts its value from a [`Cost`].
 type ClientMetric = (&'static str, &'static str, fn(&Cost) -> f64);
@@ -42,7 +42,7 @@ impl Metrics {
             ];
             for (name, help, value_of) in CLIENT_METRICS {
                 let rate = value_of(cost) / window.as_secs_f64();
-                out.number(name, Type::Gauge, help, &labels, rate);
+                out.metric(name).help(help).labels(&labels).gauge(rate);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Renders the health indicators: startup phases, fsync stalls, memory, CPU wait time and
 //! certificate validity.
 
-use super::super::exposition::{Exposition, Type};
 use crate::clock::stopwatch;
+use crate::metrics::exposition::Exposition;
 use crate::vitals::Vitals;
 
 /// Renders the metrics that are available during startup, while the member is still loading its
@@ -16,75 +16,49 @@ pub fn render_start(vitals: &Vitals) -> String {
 
 pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
     for (phase, duration) in vitals.start.phase_durations() {
-        out.number(
-            "quorate_start_phase_seconds",
-            Type::Gauge,
-            "Duration of each startup phase in seconds, including the phase in progress.",
-            &[("phase", phase.name())],
-            duration.as_secs_f64(),
-        );
+        out.metric("quorate_start_phase_seconds")
+            .help("Duration of each startup phase in seconds, including the phase in progress.")
+            .labels(&[("phase", phase.name())])
+            .gauge(duration.as_secs_f64());
     }
     let now = stopwatch();
-    out.gauge(
-        "quorate_wal_sync_in_flight_seconds",
-        "Elapsed time of the WAL fsync in progress, in seconds; 0 if there is none.",
-        vitals.syncs.in_flight(now).as_secs_f64(),
-    );
-    out.gauge(
-        "quorate_wal_sync_longest_seconds",
-        "Longest WAL fsync in the last minute, in seconds.",
-        vitals.syncs.longest(now).as_secs_f64(),
-    );
-    out.gauge(
-        "quorate_memory_used_bytes",
-        "Memory that counts against the tightest cgroup limit or rlimit; 0 without a limit.",
-        vitals.memory.used_bytes() as f64,
-    );
-    out.gauge(
-        "quorate_memory_threshold_bytes",
-        "Memory usage at which writes are rejected; 0 without a limit.",
-        vitals.memory.threshold_bytes() as f64,
-    );
-    out.number(
-        "quorate_log_dropped_lines_total",
-        Type::Counter,
-        "Log lines dropped because an output was stalled or failing.",
-        &[],
-        quorate_daemon::log::dropped_lines() as f64,
-    );
+    out.metric("quorate_wal_sync_in_flight_seconds")
+        .help("Elapsed time of the WAL fsync in progress, in seconds; 0 if there is none.")
+        .gauge(vitals.syncs.in_flight(now).as_secs_f64());
+    out.metric("quorate_wal_sync_longest_seconds")
+        .help("Longest WAL fsync in the last minute, in seconds.")
+        .gauge(vitals.syncs.longest(now).as_secs_f64());
+    out.metric("quorate_memory_used_bytes")
+        .help("Memory that counts against the tightest cgroup limit or rlimit; 0 without a limit.")
+        .gauge(vitals.memory.used_bytes());
+    out.metric("quorate_memory_threshold_bytes")
+        .help("Memory usage at which writes are rejected; 0 without a limit.")
+        .gauge(vitals.memory.threshold_bytes());
+    out.metric("quorate_log_dropped_lines_total")
+        .help("Log lines dropped because an output was stalled or failing.")
+        .counter(quorate_daemon::log::dropped_lines());
     for (thread, usage) in vitals.waits.totals() {
-        out.number(
-            "quorate_processor_wait_seconds_total",
-            Type::Counter,
-            "Time that a thread was runnable but waiting for a CPU, in seconds.",
-            &[("thread", thread)],
-            usage.waited.as_secs_f64(),
-        );
+        out.metric("quorate_processor_wait_seconds_total")
+            .help("Time that a thread was runnable but waiting for a CPU, in seconds.")
+            .labels(&[("thread", thread)])
+            .counter(usage.waited.as_secs_f64());
     }
     for (thread, usage) in vitals.waits.last_minute() {
-        out.number(
-            "quorate_processor_waiting_ratio",
-            Type::Gauge,
-            "Fraction of a thread's runnable time spent waiting for a CPU in the last minute.",
-            &[("thread", thread)],
-            usage.wait_ratio(),
-        );
+        out.metric("quorate_processor_waiting_ratio")
+            .help(
+                "Fraction of a thread's runnable time spent waiting for a CPU in the last minute.",
+            )
+            .labels(&[("thread", thread)])
+            .gauge(usage.wait_ratio());
     }
     for certificate in vitals.certificates() {
-        for (name, help, timestamp) in [
-            (
-                "quorate_certificate_begin_timestamp_seconds",
-                "Start of the TLS certificate's validity, as a Unix timestamp in seconds.",
-                certificate.begins,
-            ),
-            (
-                "quorate_certificate_end_timestamp_seconds",
-                "Expiration of the TLS certificate, as a Unix timestamp in seconds.",
-                certificate.ends,
-            ),
-        ] {
-            let labels = [("side", certificate.side)];
-            out.number(name, Type::Gauge, help, &labels, timestamp as f64);
-        }
+        out.metric("quorate_certificate_begin_timestamp_seconds")
+            .help("Start of the TLS certificate's validity, as a Unix timestamp in seconds.")
+            .labels(&[("side", certificate.side)])
+            .gauge(certificate.begins);
+        out.metric("quorate_certificate_end_timestamp_seconds")
+            .help("Expiration of the TLS certificate, as a Unix timestamp in seconds.")
+            .labels(&[("side", certificate.side)])
+            .gauge(certificate.ends);
     }
 }

@@ -1,8 +1,8 @@
 //! Renders the metrics for applied requests, leases, compaction, watches, snapshots and backups.
 
-use super::super::exposition::{Exposition, Type};
-use super::super::work::{OPERATIONS, lease_ttls};
-use super::super::{Gauges, Metrics, PeerMetrics, SnapshotMetrics};
+use crate::metrics::exposition::Exposition;
+use crate::metrics::work::{OPERATIONS, lease_ttls};
+use crate::metrics::{Gauges, Metrics, PeerMetrics, SnapshotMetrics};
 
 impl Metrics {
     pub(super) fn write_work(&self, gauges: &Gauges, out: &mut Exposition) {
@@ -22,226 +22,139 @@ impl Metrics {
                 let durations = self.work.apply_duration(index, succeeded);
                 if durations.count() > 0 {
                     let labels = [("op", *operation), ("success", success), ("version", "v3")];
-                    let help = "Time to apply a request, in seconds.";
-                    out.histogram(
-                        "etcd_server_apply_duration_seconds",
-                        help,
-                        &labels,
-                        &durations,
-                    );
+                    out.metric("etcd_server_apply_duration_seconds")
+                        .help("Time to apply a request, in seconds.")
+                        .labels(&labels)
+                        .histogram(&durations);
                 }
             }
         }
-        out.counter(
-            "etcd_server_slow_apply_total",
-            "Number of requests that took longer than --warning-apply-duration to apply.",
-            self.work.slow_applies.value(),
-        );
-        out.counter(
-            "etcd_server_heartbeat_send_failures_total",
-            "Number of heartbeats that this member sent late as leader.",
-            self.work.counts().heartbeats_late,
-        );
-        out.gauge(
-            "etcd_disk_wal_write_bytes_total",
-            "Bytes written to the WAL.",
-            self.work.wal_bytes.value() as f64,
-        );
+        out.metric("etcd_server_slow_apply_total")
+            .help("Number of requests that took longer than --warning-apply-duration to apply.")
+            .counter(&self.work.slow_applies);
+        out.metric("etcd_server_heartbeat_send_failures_total")
+            .help("Number of heartbeats that this member sent late as leader.")
+            .counter(self.work.counts().heartbeats_late);
+        out.metric("etcd_disk_wal_write_bytes_total")
+            .help("Bytes written to the WAL.")
+            .gauge(&self.work.wal_bytes);
     }
 
     fn write_transactions(&self, out: &mut Exposition) {
         let store = self.work.counts().store;
-        out.counter(
-            "etcd_mvcc_range_total",
-            "Number of range operations.",
-            self.threads.sum(|thread| &thread.ranges) + store.ranges,
-        );
-        out.counter("etcd_mvcc_put_total", "Number of puts.", store.puts);
-        out.counter(
-            "etcd_mvcc_delete_total",
-            "Number of deletes.",
-            store.deletes,
-        );
-        out.counter(
-            "etcd_mvcc_txn_total",
-            "Number of transactions with more than one operation.",
-            store.txns,
-        );
-        out.gauge(
-            "etcd_debugging_mvcc_total_put_size_in_bytes",
-            "Total size of the keys and values written by puts, in bytes.",
-            store.put_bytes as f64,
-        );
+        out.metric("etcd_mvcc_range_total")
+            .help("Number of range operations.")
+            .counter(self.threads.sum(|thread| &thread.ranges) + store.ranges);
+        out.metric("etcd_mvcc_put_total")
+            .help("Number of puts.")
+            .counter(store.puts);
+        out.metric("etcd_mvcc_delete_total")
+            .help("Number of deletes.")
+            .counter(store.deletes);
+        out.metric("etcd_mvcc_txn_total")
+            .help("Number of transactions with more than one operation.")
+            .counter(store.txns);
+        out.metric("etcd_debugging_mvcc_total_put_size_in_bytes")
+            .help("Total size of the keys and values written by puts, in bytes.")
+            .gauge(store.put_bytes);
     }
 
     fn write_leases(&self, out: &mut Exposition) {
         let counts = self.work.counts();
-        for (name, help, count) in [
-            (
-                "etcd_debugging_lease_granted_total",
-                "Number of leases granted.",
-                counts.leases_granted,
-            ),
-            (
-                "etcd_debugging_lease_revoked_total",
-                "Number of leases revoked.",
-                counts.leases_revoked,
-            ),
-            (
-                "etcd_debugging_lease_renewed_total",
-                "Number of lease renewals handled by this member as leader.",
-                counts.leases_renewed,
-            ),
-            (
-                "etcd_debugging_server_lease_expired_total",
-                "Number of leases that expired while this member was leader.",
-                counts.leases_expired,
-            ),
-        ] {
-            out.counter(name, help, count);
-        }
-        out.histogram(
-            "etcd_debugging_lease_ttl_total",
-            "TTLs of granted leases, in seconds.",
-            &[],
-            &lease_ttls(&counts),
-        );
+        out.metric("etcd_debugging_lease_granted_total")
+            .help("Number of leases granted.")
+            .counter(counts.leases_granted);
+        out.metric("etcd_debugging_lease_revoked_total")
+            .help("Number of leases revoked.")
+            .counter(counts.leases_revoked);
+        out.metric("etcd_debugging_lease_renewed_total")
+            .help("Number of lease renewals handled by this member as leader.")
+            .counter(counts.leases_renewed);
+        out.metric("etcd_debugging_server_lease_expired_total")
+            .help("Number of leases that expired while this member was leader.")
+            .counter(counts.leases_expired);
+        out.metric("etcd_debugging_lease_ttl_total")
+            .help("TTLs of granted leases, in seconds.")
+            .histogram(&lease_ttls(&counts));
     }
 
     fn write_compactions(&self, out: &mut Exposition) {
-        out.counter(
-            "etcd_debugging_mvcc_db_compaction_keys_total",
-            "Number of key revisions removed by compaction.",
-            self.work.counts().store.rows_compacted,
-        );
-        out.gauge(
-            "etcd_debugging_mvcc_db_compaction_last",
-            "End of the last compaction, as a Unix timestamp in seconds.",
-            self.work.compaction_ended.value() as f64,
-        );
-        out.histogram(
-            "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-            "Compaction duration in milliseconds.",
-            &[],
-            &self.work.compaction.snapshot(),
-        );
+        out.metric("etcd_debugging_mvcc_db_compaction_keys_total")
+            .help("Number of key revisions removed by compaction.")
+            .counter(self.work.counts().store.rows_compacted);
+        out.metric("etcd_debugging_mvcc_db_compaction_last")
+            .help("End of the last compaction, as a Unix timestamp in seconds.")
+            .gauge(&self.work.compaction_ended);
+        out.metric("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds")
+            .help("Compaction duration in milliseconds.")
+            .histogram(&self.work.compaction.snapshot());
     }
 
     fn write_watches(&self, gauges: &Gauges, out: &mut Exposition) {
-        out.gauge(
-            "etcd_debugging_mvcc_pending_events_total",
-            "Number of events waiting to be sent to watchers.",
-            gauges.events_pending as f64,
-        );
-        out.counter(
-            "etcd_debugging_mvcc_events_total",
-            "Number of events sent to watch streams.",
-            self.threads.sum(|thread| &thread.events),
-        );
-        for (name, help, durations) in [
-            (
-                "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-                "Time to build a watch response with events, in seconds.",
-                self.threads.histogram(|thread| &thread.watch_response),
-            ),
-            (
-                "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-                "Time to build a watch response, per event, in seconds.",
-                self.threads.histogram(|thread| &thread.watch_event),
-            ),
-            (
-                "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-                "Time to build the response to a watch create or cancel request, in seconds.",
-                self.threads.histogram(|thread| &thread.watch_control),
-            ),
-            (
-                "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
-                "Time to build a watch progress notification, in seconds.",
-                self.threads.histogram(|thread| &thread.watch_progress),
-            ),
-        ] {
-            out.histogram(name, help, &[], &durations);
-        }
-        for (api, failures) in [
-            ("watch", self.threads.sum(|thread| &thread.watch_broken)),
-            (
-                "lease-keepalive",
-                self.threads.sum(|thread| &thread.keep_alive_broken),
-            ),
-        ] {
+        out.metric("etcd_debugging_mvcc_pending_events_total")
+            .help("Number of events waiting to be sent to watchers.")
+            .gauge(gauges.events_pending);
+        out.metric("etcd_debugging_mvcc_events_total")
+            .help("Number of events sent to watch streams.")
+            .counter(self.threads.sum(|thread| &thread.events));
+        out.metric("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds")
+            .help("Time to build a watch response with events, in seconds.")
+            .histogram(&self.threads.histogram(|thread| &thread.watch_response));
+        out.metric("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds")
+            .help("Time to build a watch response, per event, in seconds.")
+            .histogram(&self.threads.histogram(|thread| &thread.watch_event));
+        out.metric("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds")
+            .help("Time to build the response to a watch create or cancel request, in seconds.")
+            .histogram(&self.threads.histogram(|thread| &thread.watch_control));
+        out.metric("etcd_debugging_server_watch_send_loop_progress_duration_seconds")
+            .help("Time to build a watch progress notification, in seconds.")
+            .histogram(&self.threads.histogram(|thread| &thread.watch_progress));
+        let watch = self.threads.sum(|thread| &thread.watch_broken);
+        let keep_alive = self.threads.sum(|thread| &thread.keep_alive_broken);
+        for (api, failures) in [("watch", watch), ("lease-keepalive", keep_alive)] {
             if failures > 0 {
                 let labels = [("API", api), ("Type", "receive")];
-                let help = "Number of client streams that failed.";
-                out.number(
-                    "etcd_network_server_stream_failures_total",
-                    Type::Counter,
-                    help,
-                    &labels,
-                    failures as f64,
-                );
+                out.metric("etcd_network_server_stream_failures_total")
+                    .help("Number of client streams that failed.")
+                    .labels(&labels)
+                    .counter(failures);
             }
         }
     }
 
     fn write_snapshot_io(&self, out: &mut Exposition) {
-        let (defragmentations, in_progress) = self.work.defragmentations();
-        out.histogram(
-            "etcd_disk_backend_defrag_duration_seconds",
-            "Duration of Defragment calls in seconds.",
-            &[],
-            &defragmentations,
-        );
-        out.histogram(
-            "etcd_disk_backend_defrag_blocking_duration_seconds",
-            "Time for which defragmentation blocked requests, in seconds.",
-            &[],
-            &self.work.defragmentations_blocking(),
-        );
-        out.gauge(
-            "etcd_disk_defrag_inflight",
-            "Number of defragmentations in progress.",
-            in_progress as f64,
-        );
-        for (name, help, durations) in [
-            (
-                "etcd_disk_backend_snapshot_duration_seconds",
-                "Time to create a snapshot and stream it to the client, in seconds.",
-                &self.work.image_sent,
-            ),
-            (
-                "etcd_snap_db_save_total_duration_seconds",
-                "Time to save a snapshot received from the leader, in seconds.",
-                &self.work.image_saved,
-            ),
-            (
-                "etcd_snap_db_fsync_duration_seconds",
-                "Time to fsync a snapshot received from the leader, in seconds.",
-                &self.work.image_synced,
-            ),
-        ] {
-            out.histogram(name, help, &[], &durations.snapshot());
-        }
-        out.gauge(
-            "etcd_server_snapshot_apply_in_progress_total",
-            "1 while a snapshot from the leader is being loaded, 0 otherwise.",
-            self.work.installing.value() as f64,
-        );
+        out.metric("etcd_disk_backend_defrag_duration_seconds")
+            .help("Duration of Defragment calls in seconds.")
+            .histogram(&self.work.defragmentation.snapshot());
+        out.metric("etcd_disk_backend_defrag_blocking_duration_seconds")
+            .help("Time for which defragmentation blocked requests, in seconds.")
+            .histogram(&self.work.defragmentation_blocking.snapshot());
+        out.metric("etcd_disk_defrag_inflight")
+            .help("Number of defragmentations in progress.")
+            .gauge(&self.work.defragmenting);
+        out.metric("etcd_disk_backend_snapshot_duration_seconds")
+            .help("Time to create a snapshot and stream it to the client, in seconds.")
+            .histogram(&self.work.image_sent.snapshot());
+        out.metric("etcd_snap_db_save_total_duration_seconds")
+            .help("Time to save a snapshot received from the leader, in seconds.")
+            .histogram(&self.work.image_saved.snapshot());
+        out.metric("etcd_snap_db_fsync_duration_seconds")
+            .help("Time to fsync a snapshot received from the leader, in seconds.")
+            .histogram(&self.work.image_synced.snapshot());
+        out.metric("etcd_server_snapshot_apply_in_progress_total")
+            .help("1 while a snapshot from the leader is being loaded, 0 otherwise.")
+            .gauge(&self.work.installing);
     }
 
     fn write_learners(&self, out: &mut Exposition) {
-        out.counter(
-            "etcd_server_learner_promote_successes",
-            "Number of successful learner promotions on this member.",
-            self.work.promotions.value(),
-        );
+        out.metric("etcd_server_learner_promote_successes")
+            .help("Number of successful learner promotions on this member.")
+            .counter(&self.work.promotions);
         for (reason, count) in self.work.promotions_refused() {
-            out.number(
-                "etcd_server_learner_promote_failures",
-                Type::Counter,
-                "Number of learner promotions rejected by this member, by reason.",
-                &[("Reason", &reason)],
-                count as f64,
-            );
+            out.metric("etcd_server_learner_promote_failures")
+                .help("Number of learner promotions rejected by this member, by reason.")
+                .labels(&[("Reason", &reason)])
+                .counter(count);
         }
     }
 
@@ -252,84 +165,64 @@ impl Metrics {
             return;
         }
         let oldest_pending = backups.oldest_pending_write();
-        out.gauge(
-            "quorate_backup_behind_seconds",
-            "Age of the oldest write that this leader has not yet backed up, in seconds; 0 if \
+        out.metric("quorate_backup_behind_seconds")
+            .help(
+                "Age of the oldest write that this leader has not yet backed up, in seconds; 0 if \
              there is none.",
-            oldest_pending.map_or(0.0, |since| since.elapsed().as_secs_f64()),
-        );
-        out.counter(
-            "quorate_backup_failures_total",
-            "Number of failed attempts to write to the backup target.",
-            backups.failures.value(),
-        );
-        out.counter(
-            "quorate_backup_losses_total",
-            "Number of times that backup history was lost: objects were missing from the target, \
-             or entries were purged before upload.",
-            backups.losses.value(),
-        );
-        out.gauge(
-            "quorate_backup_conflict",
-            "1 if another cluster with the same ID is writing to this leader's backup target.",
-            backups.conflict.value() as f64,
-        );
-        out.gauge(
-            "quorate_backup_image_timestamp_seconds",
-            "Time of the last full snapshot that this member backed up, as a Unix timestamp in \
+            )
+            .gauge(oldest_pending.map_or(0.0, |since| since.elapsed().as_secs_f64()));
+        out.metric("quorate_backup_failures_total")
+            .help("Number of failed attempts to write to the backup target.")
+            .counter(&backups.failures);
+        out.metric("quorate_backup_losses_total")
+            .help(
+                "Number of times that backup history was lost: objects were missing from the \
+                 target, or entries were purged before upload.",
+            )
+            .counter(&backups.losses);
+        out.metric("quorate_backup_conflict")
+            .help(
+                "1 if another cluster with the same ID is writing to this leader's backup target.",
+            )
+            .gauge(&backups.conflict);
+        out.metric("quorate_backup_image_timestamp_seconds")
+            .help(
+                "Time of the last full snapshot that this member backed up, as a Unix timestamp in \
              seconds.",
-            backups.image_taken.value() as f64,
-        );
-        out.counter(
-            "quorate_backup_written_bytes_total",
-            "Bytes written to the backup target.",
-            backups.bytes.value(),
-        );
+            )
+            .gauge(&backups.image_taken);
+        out.metric("quorate_backup_written_bytes_total")
+            .help("Bytes written to the backup target.")
+            .counter(&backups.bytes);
     }
 
     /// Writes the `quorate_*` metrics, which have no etcd equivalent.
     fn write_quorate_metrics(&self, gauges: &Gauges, out: &mut Exposition) {
         self.write_backups(out);
-        out.counter(
-            "quorate_backup_spilled_bytes_total",
-            "Snapshot bytes spilled to a temporary file because the client read too slowly.",
-            self.work.backup_spilled.value(),
-        );
-        out.histogram(
-            "quorate_checkpoint_duration_seconds",
-            "Time to write a checkpoint, in seconds.",
-            &[],
-            &self.checkpoint.snapshot(),
-        );
-        out.histogram(
-            "quorate_consensus_batch_inputs",
-            "Number of inputs (such as requests and peer messages) per batch in the Raft loop.",
-            &[],
-            &self.work.consensus_batch.snapshot(),
-        );
-        out.gauge(
-            "quorate_consensus_inputs_waiting",
-            "Number of inputs (such as requests and peer messages) queued for the Raft loop.",
-            gauges.consensus_waiting as f64,
-        );
-        out.number(
-            "quorate_log_last_index",
-            Type::Gauge,
-            "Index of the last Raft log entry, committed or not; the term label is its term.",
-            &[("term", &gauges.last_term.to_string())],
-            gauges.last as f64,
-        );
-        out.histogram(
-            "quorate_wal_batch_writes",
-            "Number of writes per WAL fsync.",
-            &[],
-            &self.work.wal_batch.snapshot(),
-        );
-        out.gauge(
-            "quorate_watch_lag_revisions",
-            "Number of revisions by which the slowest watcher is behind.",
-            gauges.watch_lag as f64,
-        );
+        out.metric("quorate_backup_spilled_bytes_total")
+            .help("Snapshot bytes spilled to a temporary file because the client read too slowly.")
+            .counter(&self.work.backup_spilled);
+        out.metric("quorate_checkpoint_duration_seconds")
+            .help("Time to write a checkpoint, in seconds.")
+            .histogram(&self.checkpoint.snapshot());
+        out.metric("quorate_consensus_batch_inputs")
+            .help(
+                "Number of inputs (such as requests and peer messages) per batch in the Raft loop.",
+            )
+            .histogram(&self.work.consensus_batch.snapshot());
+        out.metric("quorate_consensus_inputs_waiting")
+            .help("Number of inputs (such as requests and peer messages) queued for the Raft loop.")
+            .gauge(gauges.consensus_waiting);
+        out.metric("quorate_log_last_index")
+            .help("Index of the last Raft log entry, committed or not; the term label is its term.")
+            .labels(&[("term", &gauges.last_term.to_string())])
+            .gauge(gauges.last);
+        out.metric("quorate_wal_batch_writes")
+            .help("Number of writes per WAL fsync.")
+            .histogram(&self.work.wal_batch.snapshot());
+        out.metric("quorate_watch_lag_revisions")
+            .help("Number of revisions by which the slowest watcher is behind.")
+            .gauge(gauges.watch_lag);
     }
 }
 
@@ -362,15 +255,20 @@ fn write_direction(
         return;
     }
     let labels = [label];
-    let succeeded = snapshots.succeeded.value() as f64;
-    let help = "Number of successful snapshot transfers.";
-    out.number(success, Type::Counter, help, &labels, succeeded);
-    let failed = snapshots.failed.value() as f64;
-    let help = "Number of failed snapshot transfers.";
-    out.number(failures, Type::Counter, help, &labels, failed);
-    let in_flight = snapshots.in_flight.value() as f64;
-    let help = "Number of snapshot transfers in progress.";
-    out.number(inflights, Type::Gauge, help, &labels, in_flight);
-    let help = "Duration of snapshot transfers in seconds.";
-    out.histogram(duration, help, &labels, &snapshots.duration.snapshot());
+    out.metric(success)
+        .help("Number of successful snapshot transfers.")
+        .labels(&labels)
+        .counter(&snapshots.succeeded);
+    out.metric(failures)
+        .help("Number of failed snapshot transfers.")
+        .labels(&labels)
+        .counter(&snapshots.failed);
+    out.metric(inflights)
+        .help("Number of snapshot transfers in progress.")
+        .labels(&labels)
+        .gauge(&snapshots.in_flight);
+    out.metric(duration)
+        .help("Duration of snapshot transfers in seconds.")
+        .labels(&labels)
+        .histogram(&snapshots.duration.snapshot());
 }

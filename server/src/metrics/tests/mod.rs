@@ -33,15 +33,12 @@ fn etcd_families() -> BTreeMap<String, FamilySchema> {
             let [name, kind, labels, bounds] = fields[..] else {
                 panic!("{line}")
             };
-            let labels = list(labels).into_iter().collect();
-            (
-                name.to_owned(),
-                FamilySchema {
-                    kind: kind.to_owned(),
-                    labels,
-                    bounds: list(bounds),
-                },
-            )
+            let schema = FamilySchema {
+                kind: kind.to_owned(),
+                labels: list(labels).into_iter().collect(),
+                bounds: list(bounds),
+            };
+            (name.to_owned(), schema)
         })
         .collect()
 }
@@ -57,10 +54,8 @@ fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
                 kind: kind.to_owned(),
                 ..FamilySchema::default()
             };
-            assert!(
-                families.insert(name.to_owned(), schema).is_none(),
-                "{name} is declared twice"
-            );
+            let earlier = families.insert(name.to_owned(), schema);
+            assert!(earlier.is_none(), "{name} is declared twice");
             continue;
         }
         if line.starts_with("# HELP ") {
@@ -68,18 +63,9 @@ fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
         }
         let (series, value) = line.rsplit_once(' ').unwrap();
         value.parse::<f64>().unwrap_or_else(|_| panic!("{line}"));
-        let (name, labels) = series
-            .split_once('{')
-            .map_or((series, ""), |(name, labels)| {
-                (name, labels.trim_end_matches('}'))
-            });
-        let family = ["_bucket", "_sum", "_count"]
-            .iter()
-            .find_map(|suffix| {
-                name.strip_suffix(suffix)
-                    .filter(|base| families.contains_key(*base))
-            })
-            .unwrap_or(name);
+        let series = series.trim_end_matches('}');
+        let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+        let family = family_of(name, &families);
         let schema = families
             .get_mut(family)
             .unwrap_or_else(|| panic!("{line} has no family"));
@@ -94,6 +80,15 @@ fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
         }
     }
     families
+}
+
+/// Returns the family of a series: its name, without the suffix that a histogram's series have.
+fn family_of<'a>(name: &'a str, families: &BTreeMap<String, FamilySchema>) -> &'a str {
+    let suffixes = ["_bucket", "_sum", "_count"].iter();
+    let mut bases = suffixes.filter_map(|suffix| name.strip_suffix(suffix));
+    bases
+        .find(|base| families.contains_key(*base))
+        .unwrap_or(name)
 }
 
 /// Returns metrics in which every family has a sample, so that all families are exported.
@@ -182,16 +177,11 @@ fn every_family_has_the_type_labels_and_buckets_of_etcds() {
 #[test]
 fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     let documentation = include_str!("../../../../docs/reference/compatibility.md");
-    let section = { documentation.split("## Metrics").nth(1) }.unwrap();
+    let (_, section) = documentation.split_once("## Metrics").unwrap();
     let (etcd, exported) = (etcd_families(), exported_families());
     let mut absent = BTreeSet::new();
     let mut quorate_only = BTreeSet::new();
-    for row in section
-        .split("\n## ")
-        .next()
-        .into_iter()
-        .flat_map(str::lines)
-    {
+    for row in section.lines().take_while(|line| !line.starts_with("## ")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let &[_, names, difference, _] = &cells[..] else {
             continue;
@@ -208,27 +198,19 @@ fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     }
     for name in etcd.keys() {
         let is_covered = exported.contains(name) || absent.contains(name);
-        assert!(
-            is_covered,
-            "{name} is neither exported nor documented as absent"
-        );
+        assert!(is_covered, "{name} is absent, but not documented as such");
     }
-    let ours = { exported.into_iter() }.filter(|name| !etcd.contains_key(name));
+    let ours = exported.into_iter().filter(|name| !etcd.contains_key(name));
     assert_eq!(
         quorate_only,
         ours.collect(),
-        "the documentation must list exactly the Quorate-only metrics"
+        "documented Quorate-only metrics"
     );
 }
 
 #[test]
 fn grpc_series_are_exported_as_zero_before_any_call() {
-    let identity = Identity {
-        member: MemberId(1),
-        gates: FeatureGates::default(),
-        extensive: false,
-    };
-    let text = Metrics::new(identity).render(&Gauges::default());
+    let text = Metrics::for_test().render(&Gauges::default());
     let labels =
         "grpc_method=\"RangeStream\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"server_stream\"";
     assert!(text.contains(&format!("\ngrpc_server_started_total{{{labels}}} 0\n")));
@@ -236,15 +218,11 @@ fn grpc_series_are_exported_as_zero_before_any_call() {
         "\ngrpc_server_handled_total{{grpc_code=\"Unavailable\",{labels}}} 0\n"
     )));
     assert_eq!(
-        text.lines()
-            .filter(|line| line.starts_with("grpc_server_handled_total{"))
-            .count(),
+        text.matches("\ngrpc_server_handled_total{").count(),
         45 * 17
     );
-    assert!(
-        !text.contains("grpc_server_handling_seconds"),
-        "only with --metrics=extensive"
-    );
+    // The latency histogram requires `--metrics=extensive`.
+    assert!(!text.contains("grpc_server_handling_seconds"));
 }
 
 #[test]
@@ -263,9 +241,6 @@ fn member_identity_is_exported_in_labels() {
         "etcd_server_healthchecks_total{name=\"non_learner\",status=\"error\",type=\"readyz\"} 1",
         "etcd_network_peer_round_trip_time_seconds_bucket{To=\"2\",le=\"0.0032\"} 1",
     ] {
-        assert!(
-            text.lines().any(|exported| exported == line),
-            "{line}\n{text}"
-        );
+        assert!(text.contains(&format!("\n{line}\n")), "{line}\n{text}");
     }
 }

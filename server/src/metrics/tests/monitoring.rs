@@ -39,13 +39,9 @@ fn rules() -> Vec<(String, String)> {
     };
     rules
         .map(|rule| {
-            for (part, field) in [
-                ("labels", "severity"),
-                ("annotations", "summary"),
-                ("annotations", "description"),
-            ] {
-                required_field(&rule[part], field);
-            }
+            required_field(&rule["labels"], "severity");
+            required_field(&rule["annotations"], "summary");
+            required_field(&rule["annotations"], "description");
             (required_field(rule, "alert"), required_field(rule, "expr"))
         })
         .collect()
@@ -112,23 +108,13 @@ fn dashboard_and_alerts_query_only_exported_metrics() {
     // Labels that Prometheus attaches when scraping, plus the histogram bucket label.
     let implicit_labels = ["job", "instance", "pod", "le"];
     let (dashboard, rules) = (dashboard(), rules());
-    assert!(
-        dashboard.len() > 40 && rules.len() > 15,
-        "too few expressions were parsed"
-    );
+    assert!(dashboard.len() > 40 && rules.len() > 15, "too few queries");
     for (source, expression) in dashboard.iter().chain(&rules) {
-        let mut labels: BTreeSet<String> = implicit_labels
-            .iter()
-            .map(|label| (*label).to_owned())
-            .collect();
+        let mut labels = BTreeSet::from(implicit_labels.map(str::to_owned));
         let selectors = selectors(expression);
         assert!(!selectors.is_empty(), "{source} queries no metric");
         for (name, matched_labels) in &selectors {
-            let family = ["_bucket", "_sum", "_count"]
-                .iter()
-                .find_map(|suffix| name.strip_suffix(suffix))
-                .filter(|family| families.contains_key(*family))
-                .unwrap_or(name);
+            let family = family_of(name, &families);
             if name == "up" {
                 continue;
             }
