@@ -1,66 +1,104 @@
 //! A table of etcd's gRPC methods and their properties: name, streaming type, admission and access.
 //!
-//! Admission control, authorization and metrics all consult this table. A new method is a new
-//! variant of [`Rpc`], which does not compile until its row is filled in. The handlers are in
+//! Admission control, authorization and metrics all consult this table. The handlers are in
 //! `services`.
 
 use std::sync::LazyLock;
 
-/// A gRPC method of the etcd API.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rpc {
-    Range,
-    RangeStream,
-    Put,
-    DeleteRange,
-    Txn,
-    Compact,
-    Watch,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseKeepAlive,
-    LeaseTimeToLive,
-    LeaseLeases,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    MemberList,
-    MemberPromote,
-    Alarm,
-    Status,
-    Defragment,
-    Hash,
-    HashKv,
-    Snapshot,
-    MoveLeader,
-    Downgrade,
-    AuthEnable,
-    AuthDisable,
-    AuthStatus,
-    Authenticate,
-    UserAdd,
-    UserGet,
-    UserList,
-    UserDelete,
-    UserChangePassword,
-    UserGrantRole,
-    UserRevokeRole,
-    RoleAdd,
-    RoleGet,
-    RoleList,
-    RoleDelete,
-    RoleGrantPermission,
-    RoleRevokePermission,
-    HealthCheck,
-    HealthList,
-    HealthWatch,
-    Lock,
-    Unlock,
-    Campaign,
-    Proclaim,
-    Leader,
-    Observe,
-    Resign,
+const KV: &str = "etcdserverpb.KV";
+const WATCH: &str = "etcdserverpb.Watch";
+const LEASE: &str = "etcdserverpb.Lease";
+const CLUSTER: &str = "etcdserverpb.Cluster";
+const MAINTENANCE: &str = "etcdserverpb.Maintenance";
+const AUTH: &str = "etcdserverpb.Auth";
+const HEALTH: &str = "grpc.health.v1.Health";
+const LOCK: &str = "v3lockpb.Lock";
+const ELECTION: &str = "v3electionpb.Election";
+
+/// Defines [`Rpc`] from one row per method, which lists the fields of its [`RpcInfo`].
+macro_rules! methods {
+    ($($rpc:ident: $service:expr, $name:expr, $method_type:ident, $admission:ident,
+       $access:ident, $request_type:expr;)*) => {
+        /// A gRPC method of the etcd API.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Rpc {
+            $($rpc,)*
+        }
+
+        impl Rpc {
+            /// All methods in declaration order.
+            const ALL: [Self; [$($name),*].len()] = [$(Self::$rpc),*];
+
+            const fn info(self) -> RpcInfo {
+                match self {
+                    $(Self::$rpc => RpcInfo {
+                        service: $service,
+                        name: $name,
+                        method_type: MethodType::$method_type,
+                        admission: Admission::$admission,
+                        access: Access::$access,
+                        request_type: $request_type,
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+// The methods for which etcd reports gRPC metrics come first, in the order of its report.
+methods! {
+    Range: KV, "Range", Unary, Learners, ByRules, Some("Range");
+    RangeStream: KV, "RangeStream", ServerStream, Voters, ByRules, None;
+    Put: KV, "Put", Unary, Voters, ByRules, Some("Put");
+    DeleteRange: KV, "DeleteRange", Unary, Voters, ByRules, Some("DeleteRange");
+    Txn: KV, "Txn", Unary, Voters, ByRules, Some("Txn");
+    Compact: KV, "Compact", Unary, Voters, Admins, Some("Compaction");
+    Watch: WATCH, "Watch", BidiStream, Voters, ByRules, None;
+    LeaseGrant: LEASE, "LeaseGrant", Unary, Voters, Users, Some("LeaseGrant");
+    LeaseRevoke: LEASE, "LeaseRevoke", Unary, Voters, Users, Some("LeaseRevoke");
+    LeaseKeepAlive: LEASE, "LeaseKeepAlive", BidiStream, Voters, ByRules, None;
+    LeaseTimeToLive: LEASE, "LeaseTimeToLive", Unary, Voters, Users, None;
+    LeaseLeases: LEASE, "LeaseLeases", Unary, Voters, ByRules, None;
+    MemberAdd: CLUSTER, "MemberAdd", Unary, Voters, Admins, None;
+    MemberRemove: CLUSTER, "MemberRemove", Unary, Voters, Admins, None;
+    MemberUpdate: CLUSTER, "MemberUpdate", Unary, Voters, Admins, None;
+    MemberList: CLUSTER, "MemberList", Unary, Voters, Users, None;
+    MemberPromote: CLUSTER, "MemberPromote", Unary, Voters, Admins, None;
+    Alarm: MAINTENANCE, "Alarm", Unary, Voters, ByRules, Some("Alarm");
+    Status: MAINTENANCE, "Status", Unary, Always, Users, None;
+    Defragment: MAINTENANCE, "Defragment", Unary, Voters, Admins, None;
+    Hash: MAINTENANCE, "Hash", Unary, Voters, Admins, None;
+    HashKv: MAINTENANCE, "HashKV", Unary, Voters, Admins, None;
+    Snapshot: MAINTENANCE, "Snapshot", ServerStream, Learners, Admins, None;
+    MoveLeader: MAINTENANCE, "MoveLeader", Unary, Voters, Admins, None;
+    Downgrade: MAINTENANCE, "Downgrade", Unary, Voters, Admins, None;
+    AuthEnable: AUTH, "AuthEnable", Unary, Voters, ByRules, None;
+    AuthDisable: AUTH, "AuthDisable", Unary, Voters, ByRules, None;
+    AuthStatus: AUTH, "AuthStatus", Unary, Voters, ByRules, None;
+    Authenticate: AUTH, "Authenticate", Unary, Voters, Anyone, None;
+    UserAdd: AUTH, "UserAdd", Unary, Voters, Admins, None;
+    UserGet: AUTH, "UserGet", Unary, Voters, ByRules, None;
+    UserList: AUTH, "UserList", Unary, Voters, ByRules, None;
+    UserDelete: AUTH, "UserDelete", Unary, Voters, ByRules, None;
+    UserChangePassword: AUTH, "UserChangePassword", Unary, Voters, Admins, None;
+    UserGrantRole: AUTH, "UserGrantRole", Unary, Voters, ByRules, None;
+    UserRevokeRole: AUTH, "UserRevokeRole", Unary, Voters, ByRules, None;
+    RoleAdd: AUTH, "RoleAdd", Unary, Voters, ByRules, None;
+    RoleGet: AUTH, "RoleGet", Unary, Voters, ByRules, None;
+    RoleList: AUTH, "RoleList", Unary, Voters, ByRules, None;
+    RoleDelete: AUTH, "RoleDelete", Unary, Voters, ByRules, None;
+    RoleGrantPermission: AUTH, "RoleGrantPermission", Unary, Voters, ByRules, None;
+    RoleRevokePermission: AUTH, "RoleRevokePermission", Unary, Voters, ByRules, None;
+    HealthCheck: HEALTH, "Check", Unary, Voters, Anyone, None;
+    HealthList: HEALTH, "List", Unary, Voters, Anyone, None;
+    HealthWatch: HEALTH, "Watch", ServerStream, Voters, Anyone, None;
+    Lock: LOCK, "Lock", Unary, Voters, ByRules, None;
+    Unlock: LOCK, "Unlock", Unary, Voters, ByRules, None;
+    Campaign: ELECTION, "Campaign", Unary, Voters, ByRules, None;
+    Proclaim: ELECTION, "Proclaim", Unary, Voters, ByRules, None;
+    Leader: ELECTION, "Leader", Unary, Voters, ByRules, None;
+    Observe: ELECTION, "Observe", ServerStream, Voters, ByRules, None;
+    Resign: ELECTION, "Resign", Unary, Voters, ByRules, None;
 }
 
 /// The static properties of a gRPC method.
@@ -114,174 +152,8 @@ pub(crate) enum Access {
 }
 
 impl Rpc {
-    /// All methods in declaration order. Those with gRPC metrics in etcd come first, in the order
-    /// in which etcd reports them.
-    const ALL: [Self; 52] = [
-        Self::Range,
-        Self::RangeStream,
-        Self::Put,
-        Self::DeleteRange,
-        Self::Txn,
-        Self::Compact,
-        Self::Watch,
-        Self::LeaseGrant,
-        Self::LeaseRevoke,
-        Self::LeaseKeepAlive,
-        Self::LeaseTimeToLive,
-        Self::LeaseLeases,
-        Self::MemberAdd,
-        Self::MemberRemove,
-        Self::MemberUpdate,
-        Self::MemberList,
-        Self::MemberPromote,
-        Self::Alarm,
-        Self::Status,
-        Self::Defragment,
-        Self::Hash,
-        Self::HashKv,
-        Self::Snapshot,
-        Self::MoveLeader,
-        Self::Downgrade,
-        Self::AuthEnable,
-        Self::AuthDisable,
-        Self::AuthStatus,
-        Self::Authenticate,
-        Self::UserAdd,
-        Self::UserGet,
-        Self::UserList,
-        Self::UserDelete,
-        Self::UserChangePassword,
-        Self::UserGrantRole,
-        Self::UserRevokeRole,
-        Self::RoleAdd,
-        Self::RoleGet,
-        Self::RoleList,
-        Self::RoleDelete,
-        Self::RoleGrantPermission,
-        Self::RoleRevokePermission,
-        Self::HealthCheck,
-        Self::HealthList,
-        Self::HealthWatch,
-        Self::Lock,
-        Self::Unlock,
-        Self::Campaign,
-        Self::Proclaim,
-        Self::Leader,
-        Self::Observe,
-        Self::Resign,
-    ];
-
     /// The number of methods, at the start of `ALL`, for which etcd reports gRPC metrics.
     pub(crate) const METERED_COUNT: usize = 45;
-
-    const fn info(self) -> RpcInfo {
-        use Access::{Admins, Anyone, ByRules, Users};
-        use Admission::{Always, Learners, Voters};
-        use MethodType::{BidiStream, ServerStream, Unary};
-        const KV: &str = "etcdserverpb.KV";
-        const WATCH: &str = "etcdserverpb.Watch";
-        const LEASE: &str = "etcdserverpb.Lease";
-        const CLUSTER: &str = "etcdserverpb.Cluster";
-        const MAINTENANCE: &str = "etcdserverpb.Maintenance";
-        const AUTH: &str = "etcdserverpb.Auth";
-        const HEALTH: &str = "grpc.health.v1.Health";
-        const LOCK: &str = "v3lockpb.Lock";
-        const ELECTION: &str = "v3electionpb.Election";
-        let (service, name, method_type, admission, access, request_type) = match self {
-            Self::Range => (KV, "Range", Unary, Learners, ByRules, Some("Range")),
-            Self::RangeStream => (KV, "RangeStream", ServerStream, Voters, ByRules, None),
-            Self::Put => (KV, "Put", Unary, Voters, ByRules, Some("Put")),
-            Self::DeleteRange => (
-                KV,
-                "DeleteRange",
-                Unary,
-                Voters,
-                ByRules,
-                Some("DeleteRange"),
-            ),
-            Self::Txn => (KV, "Txn", Unary, Voters, ByRules, Some("Txn")),
-            Self::Compact => (KV, "Compact", Unary, Voters, Admins, Some("Compaction")),
-            Self::Watch => (WATCH, "Watch", BidiStream, Voters, ByRules, None),
-            Self::LeaseGrant => (
-                LEASE,
-                "LeaseGrant",
-                Unary,
-                Voters,
-                Users,
-                Some("LeaseGrant"),
-            ),
-            Self::LeaseRevoke => (
-                LEASE,
-                "LeaseRevoke",
-                Unary,
-                Voters,
-                Users,
-                Some("LeaseRevoke"),
-            ),
-            Self::LeaseKeepAlive => (LEASE, "LeaseKeepAlive", BidiStream, Voters, ByRules, None),
-            Self::LeaseTimeToLive => (LEASE, "LeaseTimeToLive", Unary, Voters, Users, None),
-            Self::LeaseLeases => (LEASE, "LeaseLeases", Unary, Voters, ByRules, None),
-            Self::MemberAdd => (CLUSTER, "MemberAdd", Unary, Voters, Admins, None),
-            Self::MemberRemove => (CLUSTER, "MemberRemove", Unary, Voters, Admins, None),
-            Self::MemberUpdate => (CLUSTER, "MemberUpdate", Unary, Voters, Admins, None),
-            Self::MemberList => (CLUSTER, "MemberList", Unary, Voters, Users, None),
-            Self::MemberPromote => (CLUSTER, "MemberPromote", Unary, Voters, Admins, None),
-            Self::Alarm => (MAINTENANCE, "Alarm", Unary, Voters, ByRules, Some("Alarm")),
-            Self::Status => (MAINTENANCE, "Status", Unary, Always, Users, None),
-            Self::Defragment => (MAINTENANCE, "Defragment", Unary, Voters, Admins, None),
-            Self::Hash => (MAINTENANCE, "Hash", Unary, Voters, Admins, None),
-            Self::HashKv => (MAINTENANCE, "HashKV", Unary, Voters, Admins, None),
-            Self::Snapshot => (
-                MAINTENANCE,
-                "Snapshot",
-                ServerStream,
-                Learners,
-                Admins,
-                None,
-            ),
-            Self::MoveLeader => (MAINTENANCE, "MoveLeader", Unary, Voters, Admins, None),
-            Self::Downgrade => (MAINTENANCE, "Downgrade", Unary, Voters, Admins, None),
-            Self::AuthEnable => (AUTH, "AuthEnable", Unary, Voters, ByRules, None),
-            Self::AuthDisable => (AUTH, "AuthDisable", Unary, Voters, ByRules, None),
-            Self::AuthStatus => (AUTH, "AuthStatus", Unary, Voters, ByRules, None),
-            Self::Authenticate => (AUTH, "Authenticate", Unary, Voters, Anyone, None),
-            Self::UserAdd => (AUTH, "UserAdd", Unary, Voters, Admins, None),
-            Self::UserGet => (AUTH, "UserGet", Unary, Voters, ByRules, None),
-            Self::UserList => (AUTH, "UserList", Unary, Voters, ByRules, None),
-            Self::UserDelete => (AUTH, "UserDelete", Unary, Voters, ByRules, None),
-            Self::UserChangePassword => (AUTH, "UserChangePassword", Unary, Voters, Admins, None),
-            Self::UserGrantRole => (AUTH, "UserGrantRole", Unary, Voters, ByRules, None),
-            Self::UserRevokeRole => (AUTH, "UserRevokeRole", Unary, Voters, ByRules, None),
-            Self::RoleAdd => (AUTH, "RoleAdd", Unary, Voters, ByRules, None),
-            Self::RoleGet => (AUTH, "RoleGet", Unary, Voters, ByRules, None),
-            Self::RoleList => (AUTH, "RoleList", Unary, Voters, ByRules, None),
-            Self::RoleDelete => (AUTH, "RoleDelete", Unary, Voters, ByRules, None),
-            Self::RoleGrantPermission => {
-                (AUTH, "RoleGrantPermission", Unary, Voters, ByRules, None)
-            }
-            Self::RoleRevokePermission => {
-                (AUTH, "RoleRevokePermission", Unary, Voters, ByRules, None)
-            }
-            Self::HealthCheck => (HEALTH, "Check", Unary, Voters, Anyone, None),
-            Self::HealthList => (HEALTH, "List", Unary, Voters, Anyone, None),
-            Self::HealthWatch => (HEALTH, "Watch", ServerStream, Voters, Anyone, None),
-            Self::Lock => (LOCK, "Lock", Unary, Voters, ByRules, None),
-            Self::Unlock => (LOCK, "Unlock", Unary, Voters, ByRules, None),
-            Self::Campaign => (ELECTION, "Campaign", Unary, Voters, ByRules, None),
-            Self::Proclaim => (ELECTION, "Proclaim", Unary, Voters, ByRules, None),
-            Self::Leader => (ELECTION, "Leader", Unary, Voters, ByRules, None),
-            Self::Observe => (ELECTION, "Observe", ServerStream, Voters, ByRules, None),
-            Self::Resign => (ELECTION, "Resign", Unary, Voters, ByRules, None),
-        };
-        RpcInfo {
-            service,
-            name,
-            method_type,
-            admission,
-            access,
-            request_type,
-        }
-    }
 
     /// Looks up a method by its request path, such as `/etcdserverpb.KV/Put`.
     pub(crate) fn from_path(path: &str) -> Option<Self> {

@@ -1,5 +1,6 @@
 //! Executes the actions of the backup protocol's state machine. It makes no decisions itself.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ async fn run_action(
     action: Action,
 ) -> (Lane, Result<Outcome, String>) {
     let blocks = executor.target.directory().is_some() && !matches!(action, Action::CopyLog { .. });
-    let execution = async move { executor.execute(action).await };
+    let execution = async move { executor.execute(action).await.map_err(|it| it.to_string()) };
     let task = if blocks {
         spawn_blocking(move || Handle::current().block_on(execution))
     } else {
@@ -117,7 +118,7 @@ async fn run_action(
 }
 
 impl Executor {
-    async fn execute(&self, action: Action) -> Result<Outcome, String> {
+    async fn execute(&self, action: Action) -> Result<Outcome, Box<dyn Error + Send + Sync>> {
         match action {
             Action::CopyLog {
                 first,
@@ -145,21 +146,16 @@ impl Executor {
                     warn!(%error, "cannot remove abandoned uploads");
                 }
                 let captured = self.pending_snapshot.lock().await.take();
-                let snapshot = captured
-                    .expect("a snapshot is taken before it is uploaded")
-                    .snapshot;
-                let bytes =
-                    upload_snapshot(snapshot, &self.target, &path, &self.state.metrics).await?;
-                Ok(Outcome::Uploaded(bytes))
+                let captured = captured.expect("a snapshot is taken before it is uploaded");
+                let metrics = &self.state.metrics.work.backups;
+                let uploaded = upload_snapshot(captured.snapshot, &self.target, &path, metrics);
+                Ok(Outcome::Uploaded(uploaded.await?))
             }
             Action::DiscardImage => {
                 self.pending_snapshot.lock().await.take();
                 Ok(Outcome::Done)
             }
-            action => self
-                .execute_on_target(action)
-                .await
-                .map_err(|it| it.to_string()),
+            action => Ok(self.execute_on_target(action).await?),
         }
     }
 

@@ -119,13 +119,8 @@ impl Backup {
     /// [`SHUTDOWN_TIMEOUT`].
     pub(crate) async fn close(self) {
         let _ = self.stop.send(());
-        if tokio::time::timeout(
-            SHUTDOWN_TIMEOUT.saturating_sub(self.flush_time),
-            self.exited,
-        )
-        .await
-        .is_err()
-        {
+        let remaining = SHUTDOWN_TIMEOUT.saturating_sub(self.flush_time);
+        if tokio::time::timeout(remaining, self.exited).await.is_err() {
             warn!(
                 "timed out waiting for the backup target at shutdown; the latest writes may not be \
                  backed up"

@@ -1,18 +1,16 @@
 //! Full snapshots for continuous backup. A snapshot is started on the main thread and uploaded
 //! while it is being generated.
 
-use std::fs::File;
+use std::error::Error;
 use std::io::Read as _;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_backup::{BackupTarget, Moment, Upload};
+use quorate_backup::{BackupTarget, BackupTargetError, Moment, Upload};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event_loop::EventLoop;
 use crate::metrics::BackupMetrics;
-use crate::metrics::Metrics;
-use crate::services::{SnapshotChunk, StreamedSnapshot, start_snapshot};
+use crate::services::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot, start_snapshot};
 
 /// The size of each read from a spill file.
 const SPILL_CHUNK_BYTES: usize = 1 << 20;
@@ -60,80 +58,52 @@ pub(super) async fn upload_snapshot(
     snapshot: StreamedSnapshot,
     target: &BackupTarget,
     path: &str,
-    metrics: &Arc<Metrics>,
-) -> Result<u64, String> {
-    let mut uploader = SnapshotUpload {
-        target,
-        path,
-        upload: None,
-        metrics: &metrics.work.backups,
-        bytes: 0,
-    };
+    metrics: &BackupMetrics,
+) -> Result<u64, Box<dyn Error + Send + Sync>> {
     let mut receiver = snapshot.receiver;
+    let SnapshotChunk::Length(length) = next_chunk(&mut receiver).await? else {
+        unreachable!("a snapshot stream starts with its length");
+    };
+    // The file ends with a 32-byte SHA-256 digest, like one written by `snapshot save`.
+    let size = length + 32;
+    let mut upload = target.start_upload(path, size)?;
     loop {
-        match receiver.next().await {
-            Some(SnapshotChunk::Length(length)) => uploader.begin(length)?,
-            Some(SnapshotChunk::Data(pages)) => uploader.write(pages).await?,
-            Some(SnapshotChunk::Spilled(spilled)) => uploader.write_spilled(spilled).await?,
-            Some(SnapshotChunk::Digest(digest)) => {
-                uploader.write(Bytes::copy_from_slice(&digest)).await?;
-                let bytes = uploader.bytes;
-                uploader.finish().await?;
-                return Ok(bytes);
+        match next_chunk(&mut receiver).await? {
+            SnapshotChunk::Data(pages) => write(&mut upload, pages, metrics).await?,
+            // The writer spilled the rest of the snapshot to disk because the target was slow.
+            SnapshotChunk::Spilled(mut file) => loop {
+                let mut chunk = vec![0; SPILL_CHUNK_BYTES];
+                let read = file.read(&mut chunk)?;
+                if read == 0 {
+                    break;
+                }
+                chunk.truncate(read);
+                write(&mut upload, chunk.into(), metrics).await?;
+            },
+            SnapshotChunk::Digest(digest) => {
+                write(&mut upload, Bytes::copy_from_slice(&digest), metrics).await?;
+                upload.finish().await?;
+                return Ok(size);
             }
-            Some(SnapshotChunk::Failed(reason)) => return Err(reason),
-            None => return Err("the snapshot stream ended unexpectedly".to_owned()),
+            chunk => unreachable!("unexpected {chunk:?} within a snapshot stream"),
         }
     }
 }
 
-/// The state of a snapshot upload in progress.
-struct SnapshotUpload<'a> {
-    target: &'a BackupTarget,
-    path: &'a str,
-    upload: Option<Upload>,
-    metrics: &'a BackupMetrics,
-    bytes: u64,
+async fn next_chunk(receiver: &mut SnapshotReceiver) -> Result<SnapshotChunk, String> {
+    match receiver.next().await {
+        Some(SnapshotChunk::Failed(reason)) => Err(reason),
+        chunk => chunk.ok_or_else(|| "the snapshot stream ended unexpectedly".to_owned()),
+    }
 }
 
-impl SnapshotUpload<'_> {
-    fn begin(&mut self, length: u64) -> Result<(), String> {
-        // The file ends with a 32-byte SHA-256 digest, like one written by `snapshot save`.
-        let upload = self.target.start_upload(self.path, length + 32);
-        self.upload = Some(upload.map_err(|error| error.to_string())?);
-        Ok(())
-    }
-
-    async fn write(&mut self, content: Bytes) -> Result<(), String> {
-        let length = content.len() as u64;
-        let upload = self
-            .upload
-            .as_mut()
-            .expect("the length chunk precedes the data");
-        let written = upload.write(content).await;
-        written.map_err(|error| error.to_string())?;
-        self.metrics.bytes.add(length);
-        self.bytes += length;
-        Ok(())
-    }
-
-    /// Uploads the part of the snapshot that was spilled to disk because the target was slow.
-    async fn write_spilled(&mut self, mut spilled: File) -> Result<(), String> {
-        loop {
-            let mut chunk = vec![0; SPILL_CHUNK_BYTES];
-            let read = spilled
-                .read(&mut chunk)
-                .map_err(|error| error.to_string())?;
-            if read == 0 {
-                return Ok(());
-            }
-            chunk.truncate(read);
-            self.write(chunk.into()).await?;
-        }
-    }
-
-    async fn finish(self) -> Result<(), String> {
-        let upload = self.upload.expect("the length chunk precedes the digest");
-        upload.finish().await.map_err(|error| error.to_string())
-    }
+async fn write(
+    upload: &mut Upload,
+    content: Bytes,
+    metrics: &BackupMetrics,
+) -> Result<(), BackupTargetError> {
+    let length = content.len() as u64;
+    upload.write(content).await?;
+    metrics.bytes.add(length);
+    Ok(())
 }

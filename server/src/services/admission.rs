@@ -47,79 +47,66 @@ pub(super) fn rewrite_too_large_error(response: &mut Response<Body>) {
         return;
     };
     let original = headers.get("grpc-message");
-    let message =
-        if code == "11" {
-            original.and_then(parse_size_and_limit).map(|(found, limit)| {
-            format!("grpc:%20received%20message%20larger%20than%20max%20({found}%20vs.%20{limit})")
-        })
-        } else if code == "8" {
-            original.and_then(parse_decompression_limit).map(|limit| {
-            format!(
-                "grpc:%20received%20message%20after%20decompression%20larger%20than%20max%20{limit}"
-            )
-        })
-        } else {
-            None
-        };
+    let message = match code.as_bytes() {
+        b"11" => original.and_then(too_large_message),
+        b"8" => original.and_then(too_large_decompressed_message),
+        _ => None,
+    };
     let Some(message) = message else {
         return;
     };
+    let message = HeaderValue::try_from(message.replace(' ', "%20"));
     headers.insert("grpc-status", HeaderValue::from_static("8"));
-    headers.insert(
-        "grpc-message",
-        HeaderValue::try_from(message).expect("the message is ASCII"),
-    );
+    headers.insert("grpc-message", message.expect("the message is ASCII"));
 }
 
-/// Parses the message size and the limit from tonic's "message length too large" error.
-fn parse_size_and_limit(message: &HeaderValue) -> Option<(u64, u64)> {
-    let text = message.to_str().ok()?;
-    let text =
-        text.strip_prefix("Error,%20decoded%20message%20length%20too%20large:%20found%20")?;
-    let (found, rest) = text.split_once("%20bytes")?;
-    let limit = rest
-        .rsplit_once(':')?
-        .1
-        .trim_start_matches("%20")
-        .trim_end_matches("%20bytes");
-    Some((found.parse().ok()?, limit.parse().ok()?))
+/// Translates tonic's "message length too large" error to the text of grpc-go.
+fn too_large_message(original: &HeaderValue) -> Option<String> {
+    let text = original.to_str().ok()?.replace("%20", " ");
+    let text = text.strip_prefix("Error, decoded message length too large: found ")?;
+    let (found, limit) = text.split_once(" bytes, the limit is: ")?;
+    let limit = limit.strip_suffix(" bytes")?;
+    Some(format!(
+        "grpc: received message larger than max ({found} vs. {limit})"
+    ))
 }
 
-/// Parses the limit from tonic's error for a message that is too large after decompression.
-fn parse_decompression_limit(message: &HeaderValue) -> Option<u64> {
-    let text = message.to_str().ok()?;
-    let text = text.strip_prefix("Error%20decompressing:%20size%20limit,%20of%20")?;
-    text.split_once("%20bytes")?.0.parse().ok()
+/// Translates tonic's error for a message that is too large after decompression.
+fn too_large_decompressed_message(original: &HeaderValue) -> Option<String> {
+    let text = original.to_str().ok()?.replace("%20", " ");
+    let text = text.strip_prefix("Error decompressing: size limit, of ")?;
+    let (limit, _) = text.split_once(" bytes")?;
+    Some(format!(
+        "grpc: received message after decompression larger than max {limit}"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use tonic::{Code, Status};
+
     use super::*;
+
+    fn rewritten(code: Code, message: &str) -> (Code, String) {
+        let mut response = Status::new(code, message).into_http::<Body>();
+        rewrite_too_large_error(&mut response);
+        let status = Status::from_header_map(response.headers()).unwrap();
+        (status.code(), status.message().to_owned())
+    }
 
     #[test]
     fn oversized_message_error_matches_etcd() {
-        let text = "Error, decoded message length too large: found 2097153 bytes, the limit is: 2097152 bytes";
-        let mut response = tonic::Status::out_of_range(text).into_http::<Body>();
-        rewrite_too_large_error(&mut response);
-        let status = tonic::Status::from_header_map(response.headers()).unwrap();
-        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(
-            status.message(),
-            "grpc: received message larger than max (2097153 vs. 2097152)"
-        );
+        let tonic = "Error, decoded message length too large: found 2097153 bytes, the limit is: \
+                     2097152 bytes";
+        let etcd = "grpc: received message larger than max (2097153 vs. 2097152)";
+        let expected = (Code::ResourceExhausted, etcd.to_owned());
+        assert_eq!(rewritten(Code::OutOfRange, tonic), expected);
     }
 
     #[test]
     fn other_errors_are_unchanged() {
-        let mut response =
-            tonic::Status::out_of_range("etcdserver: mvcc: required revision has been compacted")
-                .into_http::<Body>();
-        rewrite_too_large_error(&mut response);
-        let status = tonic::Status::from_header_map(response.headers()).unwrap();
-        assert_eq!(status.code(), tonic::Code::OutOfRange);
-        assert_eq!(
-            status.message(),
-            "etcdserver: mvcc: required revision has been compacted"
-        );
+        let message = "etcdserver: mvcc: required revision has been compacted";
+        let expected = (Code::OutOfRange, message.to_owned());
+        assert_eq!(rewritten(Code::OutOfRange, message), expected);
     }
 }

@@ -1,7 +1,6 @@
 //! The Auth service: login, user and role management, and enabling or disabling auth. Every request
 //! goes through the Raft log, including read-only ones.
 
-use quorate_core::boundary::Response as NodeResponse;
 use quorate_core::error::RequestError;
 use quorate_net::grpc::etcdserverpb::auth_server;
 use quorate_proto::etcdserverpb as pb;
@@ -9,43 +8,25 @@ use tonic::{Request, Response, Status, async_trait};
 use tracing::{info, warn};
 
 use super::caller::Caller;
-use super::propose::{propose, read_index};
-use super::{mismatch, status};
+use super::propose::{FromApplied, propose, read_index};
+use super::{Api, OrStatus as _, status};
 use crate::auth::IssueError;
-use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 
-/// The `etcdserverpb.Auth` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Auth {
-    pub(in crate::services) event_loop: EventLoop,
+/// Proposes a request on behalf of its caller and returns the response. `field` selects the field
+/// of the Raft entry that carries the request.
+async fn replicate<M, R: FromApplied>(
+    api: &Api,
+    request: Request<M>,
+    field: fn(&mut pb::InternalRaftRequest) -> &mut Option<M>,
+) -> Result<Response<R>, Status> {
+    let caller = api.caller(&request);
+    let message = request.into_inner();
+    let response = propose(&caller, |entry| *field(entry) = Some(message)).await?;
+    Ok(Response::new(response))
 }
 
-impl Auth {
-    /// Proposes a request on behalf of its caller and returns the result of applying it. `fill`
-    /// places the message in the Raft request.
-    async fn propose_request<M>(
-        &self,
-        request: Request<M>,
-        fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
-    ) -> Result<NodeResponse, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
-        let message = request.into_inner();
-        propose(&caller, |internal| fill(internal, message)).await
-    }
-
-    /// Proposes an auth change whose response consists of only a header, and returns that header.
-    async fn propose_change<M>(
-        &self,
-        request: Request<M>,
-        fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
-    ) -> Result<Option<pb::ResponseHeader>, Status> {
-        match self.propose_request(request, fill).await? {
-            NodeResponse::AuthChanged(header) => Ok(self.fill_header(Some(header))),
-            _ => Err(mismatch()),
-        }
-    }
-
+impl Api {
     /// Revokes the role's existing permission for the granted range if the grant would not replace
     /// it. That happens when another permission with the same key precedes it, because etcd then
     /// adds a duplicate.
@@ -58,7 +39,7 @@ impl Auth {
     ) -> Result<(), Status> {
         read_index(&self.event_loop).await?;
         let message = request.get_ref();
-        let rules = self.event_loop.state().guard.rules.rules();
+        let rules = self.state().guard.rules.rules();
         let granted = message.perm.as_ref();
         let Some(granted) =
             granted.filter(|granted| rules.grant_leaves_stale_permission(&message.name, granted))
@@ -73,18 +54,12 @@ impl Auth {
         let fill = |internal: &mut pb::InternalRaftRequest| {
             internal.auth_role_revoke_permission = Some(revoke);
         };
-        let caller = Caller::from_request(&self.event_loop, request);
-        propose(&caller, fill).await.map(drop)
-    }
-
-    fn fill_header(&self, mut header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
-        self.event_loop.state().fill(&mut header);
-        header
+        propose(&self.caller(request), fill).await
     }
 }
 
 #[async_trait]
-impl auth_server::Auth for Auth {
+impl auth_server::Auth for Api {
     /// Verifies the password locally and proposes the login. The password never leaves this member:
     /// the Raft entry holds only the user name and the token's random prefix. Retries if the auth
     /// revision changes in the meantime.
@@ -94,14 +69,11 @@ impl auth_server::Auth for Auth {
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let login = request.into_inner();
         read_index(&self.event_loop).await?;
-        let state = self.event_loop.state();
-        let authenticator = &state.guard;
+        let authenticator = &self.state().guard;
         loop {
             let rules = authenticator.rules.rules();
-            let checked = authenticator
-                .passwords
-                .check(&rules, &login.name, &login.password)
-                .await;
+            let passwords = &authenticator.passwords;
+            let checked = passwords.check(&rules, &login.name, &login.password).await;
             let identity = checked.map_err(|error| {
                 if error != RequestError::AuthNotEnabled {
                     warn!(user = %login.name, error = %error, "invalid authentication was requested");
@@ -115,24 +87,18 @@ impl auth_server::Auth for Auth {
             };
             let fill =
                 |internal: &mut pb::InternalRaftRequest| internal.authenticate = Some(authenticate);
-            let NodeResponse::Authenticate(response) =
-                propose(&Caller::internal(&self.event_loop), fill).await?
-            else {
-                return Err(mismatch());
-            };
+            let mut response: pb::AuthenticateResponse =
+                propose(&Caller::internal(&self.event_loop), fill).await?;
             if authenticator.rules.rules().revision() != identity.revision {
                 info!("revision when password checked became stale; retrying");
                 continue;
             }
-            let token =
-                authenticator
-                    .issue(response.token, &identity)
-                    .map_err(|error| match error {
-                        IssueError::NoTokens => status(&RequestError::AuthFailed),
-                        error => status(&RequestError::Other(error.to_string().into())),
-                    })?;
-            let header = self.fill_header(response.header);
-            return Ok(Response::new(pb::AuthenticateResponse { header, token }));
+            let token = authenticator.issue(response.token, &identity);
+            response.token = token.map_err(|error| match error {
+                IssueError::NoTokens => status(&RequestError::AuthFailed),
+                error => status(&RequestError::Other(error.to_string().into())),
+            })?;
+            return Ok(Response::new(response));
         }
     }
 
@@ -142,122 +108,77 @@ impl auth_server::Auth for Auth {
         &self,
         mut request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::UserAdd)
-            .await?;
+        self.authorize(&request, Rpc::UserAdd).await?;
         let add = request.get_mut();
         let password = std::mem::take(&mut add.password);
         if !add.options.is_some_and(|options| options.no_password) {
-            let hashed = self.event_loop.state().guard.passwords.hash(password).await;
-            add.hashed_password = hashed.map_err(|error| status(&error))?;
+            let hashed = self.state().guard.passwords.hash(password).await;
+            add.hashed_password = hashed.or_status()?;
         }
-        let fill = |internal: &mut pb::InternalRaftRequest, add| internal.auth_user_add = Some(add);
-        let header = self.propose_change(request, fill).await?;
-        Ok(Response::new(pb::AuthUserAddResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_user_add).await
     }
 
     async fn user_change_password(
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::UserChangePassword)
-            .await?;
+        self.authorize(&request, Rpc::UserChangePassword).await?;
         let change_password = request.get_mut();
         let password = std::mem::take(&mut change_password.password);
         if !password.is_empty() {
-            let hashed = self.event_loop.state().guard.passwords.hash(password).await;
-            change_password.hashed_password = hashed.map_err(|error| status(&error))?;
+            let hashed = self.state().guard.passwords.hash(password).await;
+            change_password.hashed_password = hashed.or_status()?;
         }
-        let fill = |internal: &mut pb::InternalRaftRequest, change| {
-            internal.auth_user_change_password = Some(change);
-        };
-        let header = self.propose_change(request, fill).await?;
-        Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_user_change_password).await
     }
 
     async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_enable = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthEnableResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_enable).await
     }
 
     async fn auth_disable(
         &self,
         request: Request<pb::AuthDisableRequest>,
     ) -> Result<Response<pb::AuthDisableResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_disable = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthDisableResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_disable).await
     }
 
     async fn user_delete(
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_user_delete = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthUserDeleteResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_user_delete).await
     }
 
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_user_grant_role = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_user_grant_role).await
     }
 
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_user_revoke_role = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_user_revoke_role).await
     }
 
     async fn role_add(
         &self,
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_role_add = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthRoleAddResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_role_add).await
     }
 
     async fn role_delete(
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_role_delete = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
+        replicate(self, request, |entry| &mut entry.auth_role_delete).await
     }
 
     async fn role_grant_permission(
@@ -265,129 +186,51 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
         self.revoke_shadowed_permission(&request).await?;
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_role_grant_permission = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse {
-            header,
-        }))
+        replicate(self, request, |entry| &mut entry.auth_role_grant_permission).await
     }
 
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let header = self
-            .propose_change(request, |internal, message| {
-                internal.auth_role_revoke_permission = Some(message)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
-            header,
-        }))
+        replicate(self, request, |entry| {
+            &mut entry.auth_role_revoke_permission
+        })
+        .await
     }
 
     async fn auth_status(
         &self,
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        match self
-            .propose_request(request, |internal, message| {
-                internal.auth_status = Some(message)
-            })
-            .await?
-        {
-            NodeResponse::AuthStatus(response) => {
-                let header = self.fill_header(response.header);
-                Ok(Response::new(pb::AuthStatusResponse { header, ..response }))
-            }
-            _ => Err(mismatch()),
-        }
+        replicate(self, request, |entry| &mut entry.auth_status).await
     }
 
     async fn user_get(
         &self,
         request: Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
-        match self
-            .propose_request(request, |internal, message| {
-                internal.auth_user_get = Some(message)
-            })
-            .await?
-        {
-            NodeResponse::UserGet(response) => {
-                let header = self.fill_header(response.header);
-                Ok(Response::new(pb::AuthUserGetResponse {
-                    header,
-                    ..response
-                }))
-            }
-            _ => Err(mismatch()),
-        }
+        replicate(self, request, |entry| &mut entry.auth_user_get).await
     }
 
     async fn user_list(
         &self,
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
-        match self
-            .propose_request(request, |internal, message| {
-                internal.auth_user_list = Some(message)
-            })
-            .await?
-        {
-            NodeResponse::UserList(response) => {
-                let header = self.fill_header(response.header);
-                Ok(Response::new(pb::AuthUserListResponse {
-                    header,
-                    ..response
-                }))
-            }
-            _ => Err(mismatch()),
-        }
+        replicate(self, request, |entry| &mut entry.auth_user_list).await
     }
 
     async fn role_get(
         &self,
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
-        match self
-            .propose_request(request, |internal, message| {
-                internal.auth_role_get = Some(message)
-            })
-            .await?
-        {
-            NodeResponse::RoleGet(response) => {
-                let header = self.fill_header(response.header);
-                Ok(Response::new(pb::AuthRoleGetResponse {
-                    header,
-                    ..response
-                }))
-            }
-            _ => Err(mismatch()),
-        }
+        replicate(self, request, |entry| &mut entry.auth_role_get).await
     }
 
     async fn role_list(
         &self,
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
-        match self
-            .propose_request(request, |internal, message| {
-                internal.auth_role_list = Some(message)
-            })
-            .await?
-        {
-            NodeResponse::RoleList(response) => {
-                let header = self.fill_header(response.header);
-                Ok(Response::new(pb::AuthRoleListResponse {
-                    header,
-                    ..response
-                }))
-            }
-            _ => Err(mismatch()),
-        }
+        replicate(self, request, |entry| &mut entry.auth_role_list).await
     }
 }

@@ -13,9 +13,9 @@ use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::error::RequestError;
 use quorate_core::types::{Index, LeaseId};
 use quorate_net::grpc::metadata;
-use tonic::{Request, Status};
+use tonic::Status;
 
-use super::{mismatch, status};
+use super::{OrStatus as _, mismatch_error, status};
 use crate::accounting;
 use crate::auth::TokenLookup;
 use crate::event_loop::EventLoop;
@@ -55,16 +55,7 @@ pub(super) struct ReadPermit {
 }
 
 impl Caller {
-    /// Extracts the caller's credentials from a tonic request.
-    pub(super) fn from_request<T>(event_loop: &EventLoop, request: &Request<T>) -> Self {
-        Self::from_parts(
-            event_loop,
-            request.metadata().as_ref(),
-            request.extensions(),
-        )
-    }
-
-    /// Extracts the caller's credentials from a raw HTTP request that bypasses the tonic stubs.
+    /// Extracts the caller's credentials from the headers and extensions of a request.
     pub(super) fn from_parts(
         event_loop: &EventLoop,
         headers: &HeaderMap,
@@ -186,10 +177,10 @@ impl Caller {
         if !self.state().guard.rules.is_enabled() {
             return Ok(ReadPermit { revision: 0 });
         }
-        let identity = self.identity().await.map_err(|error| status(&error))?;
+        let identity = self.identity().await.or_status()?;
         let identity = identity.unwrap_or_default();
         let rules = self.state().guard.rules.rules();
-        check(&rules, &identity).map_err(|error| status(&error))?;
+        check(&rules, &identity).or_status()?;
         Ok(ReadPermit {
             revision: identity.revision,
         })
@@ -201,23 +192,17 @@ impl Caller {
         &self,
         id: Option<LeaseId>,
         writes: bool,
-    ) -> Result<ReadPermit, RequestError> {
+    ) -> Result<ReadPermit, Status> {
         if !self.state().guard.rules.is_enabled() {
             return Ok(ReadPermit { revision: 0 });
         }
-        let identity = self.identity().await?.ok_or(RequestError::UserEmpty)?;
+        let identity = self.identity().await.or_status()?;
+        let who = identity.ok_or(RequestError::UserEmpty).or_status()?;
         let revision = self.state().guard.rules.rules().revision();
-        match self
-            .event_loop
-            .request(NodeRequest::PermitLease {
-                who: identity,
-                id,
-                writes,
-            })
-            .await?
-        {
+        let check = NodeRequest::PermitLease { who, id, writes };
+        match self.event_loop.request(check).await.or_status()? {
             NodeResponse::Permitted => Ok(ReadPermit { revision }),
-            _ => Err(RequestError::Other(mismatch().message().to_owned().into())),
+            _ => Err(status(&mismatch_error())),
         }
     }
 }

@@ -18,30 +18,24 @@ use tracing::info;
 
 use super::caller::Caller;
 use super::propose::read_index;
-use super::{forward, mismatch, status};
+use super::{Api, OrStatus as _, forward, mismatch_error};
 use crate::config::{Url, texts};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::ServerState;
 
-/// The `etcdserverpb.Cluster` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Cluster {
-    pub(in crate::services) event_loop: EventLoop,
-}
-
 #[async_trait]
-impl cluster_server::Cluster for Cluster {
+impl cluster_server::Cluster for Api {
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         if request.into_inner().linearizable {
             read_index(&self.event_loop).await?;
         }
         caller.authorize(Rpc::MemberList).await?;
-        let state = self.event_loop.state();
+        let state = self.state();
         Ok(Response::new(pb::MemberListResponse {
             header: Some(state.header_without_revision()),
             members: state.status().members.to_vec(),
@@ -52,13 +46,14 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
-        let record = new_member(request.into_inner()).map_err(|error| status(&error))?;
+        let caller = self.caller(&request);
+        let record = new_member(request.into_inner()).or_status()?;
         caller.authorize(Rpc::MemberAdd).await?;
         let id = record.id;
-        let members = change(&self.event_loop, MembersChange::Add(record)).await?;
+        let add = MembersChange::Add(record);
+        let members = change(&self.event_loop, add).await.or_status()?;
         Ok(Response::new(pb::MemberAddResponse {
-            header: Some(self.event_loop.state().header_without_revision()),
+            header: Some(self.state().header_without_revision()),
             member: members.iter().find(|member| member.id == id.0).cloned(),
             members,
         }))
@@ -68,21 +63,19 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::MemberRemove)
-            .await?;
+        self.authorize(&request, Rpc::MemberRemove).await?;
         let id = MemberId(request.into_inner().id);
         let removal = change(&self.event_loop, MembersChange::Remove(id));
-        let members = if id == self.event_loop.state().member {
+        let members = if id == self.state().member {
             select! {
-                members = removal => members?,
-                members = wait_until_removed(self.event_loop.state()) => members,
+                members = removal => members.or_status()?,
+                members = wait_until_removed(self.state()) => members,
             }
         } else {
-            removal.await?
+            removal.await.or_status()?
         };
         Ok(Response::new(pb::MemberRemoveResponse {
-            header: Some(self.event_loop.state().header_without_revision()),
+            header: Some(self.state().header_without_revision()),
             members,
         }))
     }
@@ -91,18 +84,13 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::MemberUpdate)
-            .await?;
+        self.authorize(&request, Rpc::MemberUpdate).await?;
         let pb::MemberUpdateRequest { id, peer_urls } = request.into_inner();
         let member = MemberId(id);
-        let members = change(
-            &self.event_loop,
-            MembersChange::UpdateUrls { member, peer_urls },
-        )
-        .await?;
+        let update = MembersChange::UpdateUrls { member, peer_urls };
+        let members = change(&self.event_loop, update).await.or_status()?;
         Ok(Response::new(pb::MemberUpdateResponse {
-            header: Some(self.event_loop.state().header_without_revision()),
+            header: Some(self.state().header_without_revision()),
             members,
         }))
     }
@@ -111,13 +99,12 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
-        caller.authorize(Rpc::MemberPromote).await?;
+        let caller = self.authorize(&request, Rpc::MemberPromote).await?;
         let id = MemberId(request.into_inner().id);
         let promoted = forward::promote(&self.event_loop, id, caller.token()).await;
-        let members = promoted.map_err(|error| status(&error))?;
+        let members = promoted.or_status()?;
         Ok(Response::new(pb::MemberPromoteResponse {
-            header: Some(self.event_loop.state().header_without_revision()),
+            header: Some(self.state().header_without_revision()),
             members,
         }))
     }
@@ -125,11 +112,7 @@ impl cluster_server::Cluster for Cluster {
 
 /// Builds the record of a new member. Its ID is derived from its peer URLs and the current time.
 fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestError> {
-    let pb::MemberAddRequest {
-        peer_urls,
-        is_learner,
-    } = request;
-    let urls = peer_urls.iter().map(|url| Url::parse(url));
+    let urls = request.peer_urls.iter().map(|url| Url::parse(url));
     let urls = urls.collect::<Result<Vec<_>, _>>();
     let mut peer_urls = texts(&urls.map_err(|_| RequestError::MemberBadURLs)?);
     if peer_urls.is_empty() {
@@ -141,7 +124,7 @@ fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestErro
     Ok(MemberRecord {
         id: member_id(&peer_urls, "", Some(seconds)),
         peer_urls,
-        is_learner,
+        is_learner: request.is_learner,
         ..MemberRecord::default()
     })
 }
@@ -150,35 +133,25 @@ fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestErro
 /// A leader transfers leadership before its own removal and is not a member once that commits, so
 /// it may never apply the change itself.
 async fn wait_until_removed(state: &ServerState) -> Vec<pb::Member> {
-    let mut is_expelled = state.is_removed.subscribe();
+    let mut is_removed = state.is_removed.subscribe();
     // The wait cannot fail, because `state` owns the sender.
-    let _ = is_expelled.wait_for(|expelled| *expelled).await;
+    let _ = is_removed.wait_for(|is_removed| *is_removed).await;
     let mut members = state.status().members.to_vec();
     members.retain(|member| member.id != state.member.0);
     members
 }
 
-async fn change(event_loop: &EventLoop, change: MembersChange) -> Result<Vec<pb::Member>, Status> {
-    apply(event_loop, change)
-        .await
-        .map_err(|error| status(&error))
-}
-
-async fn apply(
+async fn change(
     event_loop: &EventLoop,
     change: MembersChange,
 ) -> Result<Vec<pb::Member>, RequestError> {
     let description = format!("{change:?}");
-    match event_loop
-        .request(NodeRequest::ChangeMembers(change))
-        .await?
-    {
-        NodeResponse::Members(members) => {
-            info!(change = description, "applied a configuration change");
-            Ok(members)
-        }
-        _ => Err(RequestError::Other(mismatch().message().to_owned().into())),
-    }
+    let request = NodeRequest::ChangeMembers(change);
+    let NodeResponse::Members(members) = event_loop.request(request).await? else {
+        return Err(mismatch_error());
+    };
+    info!(change = description, "applied a configuration change");
+    Ok(members)
 }
 
 /// Promotes a learner. Fails with `NotLeader` unless this member is the leader.
@@ -186,7 +159,7 @@ pub(super) async fn promote_locally(
     event_loop: &EventLoop,
     learner: MemberId,
 ) -> Result<Vec<pb::Member>, RequestError> {
-    let promoted = apply(event_loop, MembersChange::Promote(learner)).await;
+    let promoted = change(event_loop, MembersChange::Promote(learner)).await;
     let work = &event_loop.state().metrics.work;
     match &promoted {
         Ok(_) => work.promotions.increment(),

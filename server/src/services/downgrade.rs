@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::caller::Caller;
 use super::propose::{propose, read_index};
-use super::status;
+use super::{OrStatus as _, status};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
@@ -45,20 +45,17 @@ pub(super) async fn downgrade(
 /// Checks that the cluster can be downgraded to the version in `text`, and returns that version as
 /// `major.minor.0`.
 async fn validate(event_loop: &EventLoop, text: &str) -> Result<String, Status> {
-    let to_status = |error| status(&error);
-    let target = downgrade_target(text).map_err(to_status)?;
+    let target = downgrade_target(text).or_status()?;
     if event_loop.state().status().cluster_version.is_none() {
         return Err(status(&RequestError::ClusterVersionUnavailable));
     }
     // Use a linearizable read, to see a downgrade that was started through another member.
     read_index(event_loop).await?;
     let member_status = event_loop.state().status();
-    let cluster = member_status
-        .cluster_version
-        .as_deref()
-        .and_then(major_minor);
+    let cluster = member_status.cluster_version.as_deref();
+    let cluster = cluster.and_then(major_minor);
     let cluster = cluster.ok_or_else(|| status(&RequestError::ClusterVersionUnavailable))?;
-    check_downgrade(cluster, target, member_status.downgrade.as_ref()).map_err(to_status)?;
+    check_downgrade(cluster, target, member_status.downgrade.as_ref()).or_status()?;
     Ok(format!("{}.{}.0", target.0, target.1))
 }
 
@@ -72,30 +69,21 @@ async fn enable(event_loop: &EventLoop, text: &str) -> Result<(), Status> {
 async fn cancel(event_loop: &EventLoop) -> Result<(), Status> {
     read_index(event_loop).await?;
     let member_status = event_loop.state().status();
-    if !member_status
-        .downgrade
-        .as_ref()
-        .is_some_and(|it| it.enabled)
-    {
+    let downgrade = member_status.downgrade.as_ref();
+    if !downgrade.is_some_and(|downgrade| downgrade.enabled) {
         return Err(status(&RequestError::NoInflightDowngrade));
     }
     set(event_loop, DowngradeInfoSetRequest::default()).await
 }
 
 async fn set(event_loop: &EventLoop, request: DowngradeInfoSetRequest) -> Result<(), Status> {
-    propose(&Caller::internal(event_loop), |internal| {
-        internal.downgrade_info_set = Some(request);
-    })
-    .await
-    .map(drop)
+    let fill = |internal: &mut pb::InternalRaftRequest| internal.downgrade_info_set = Some(request);
+    propose(&Caller::internal(event_loop), fill).await
 }
 
 /// Returns the cluster version as `major.minor`, such as `3.7`, which is how etcd reports it.
 fn short_cluster_version(state: &ServerState) -> String {
-    let member_status = state.status();
-    let version = member_status
-        .cluster_version
-        .as_deref()
-        .and_then(major_minor);
+    let version = state.status().cluster_version.clone();
+    let version = version.as_deref().and_then(major_minor);
     version.map_or_else(String::new, |(major, minor)| format!("{major}.{minor}"))
 }

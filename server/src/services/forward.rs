@@ -1,7 +1,6 @@
 //! Forwards leader-only requests (lease renewal, lease TTL and learner promotion) to the leader's
 //! peer port, or handles them locally if this member is the leader.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::cluster;
+use super::{cluster, mismatch_error};
 use crate::event_loop::EventLoop;
 
 /// The delay between attempts while there is no leader or the leader is unreachable, as in etcd.
@@ -25,7 +24,7 @@ pub(super) async fn renew(event_loop: &EventLoop, id: LeaseId) -> Result<i64, Re
     let local = || async move {
         match event_loop.request(Request::LeaseRenew(id)).await? {
             Response::LeaseRenewed { ttl } => Ok(ttl),
-            _ => Err(mismatch()),
+            _ => Err(mismatch_error()),
         }
     };
     let remote =
@@ -46,7 +45,7 @@ pub(super) async fn time_to_live(
         let node_request = Request::LeaseTimeToLive { id, keys };
         match event_loop.request(node_request).await? {
             Response::LeaseTimeToLive(response) => Ok(response),
-            _ => Err(mismatch()),
+            _ => Err(mismatch_error()),
         }
     };
     let remote = move |peers: Arc<Transport>, leader| async move {
@@ -157,10 +156,6 @@ where
         }
         sleep(RETRY_DELAY).await;
     }
-}
-
-fn mismatch() -> RequestError {
-    RequestError::Other("quorate: internal error: unexpected response type".into())
 }
 
 #[cfg(test)]

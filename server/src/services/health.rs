@@ -7,14 +7,11 @@ use quorate_net::grpc::health::health_server;
 use quorate_net::grpc::health::{HealthCheckRequest, HealthCheckResponse};
 use tonic::{Request, Response, Status, async_trait};
 
+use super::Api;
 use super::leader_watch::ResponseStream;
 
-/// The `grpc.health.v1.Health` gRPC service.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Health;
-
 #[async_trait]
-impl health_server::Health for Health {
+impl health_server::Health for Api {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,

@@ -96,9 +96,7 @@ impl MessageEncoder {
         }
         let mut head = prefix(wrapper.len() + response_len)?.to_vec();
         head.append(&mut wrapper);
-        front
-            .encode(&mut head)
-            .expect("encoding into a Vec cannot fail");
+        front.encode_raw(&mut head);
         let tail = back.encode_to_vec();
         let rows = StreamedListing::new(rows);
         Ok(Self { head, rows, tail })
@@ -159,10 +157,7 @@ pub(super) fn respond<M>(
 /// response.
 pub(super) fn take_body(event_loop: &EventLoop, response: &mut Response<Body>) -> Option<Body> {
     let BodyMarker(marker) = response.extensions_mut().remove()?;
-    let messages = marker
-        .lock()
-        .expect("the marker's mutex is never poisoned")
-        .take()?;
+    let messages = marker.lock().expect("never poisoned").take()?;
     Some(Body::new(IncrementalBody {
         event_loop: event_loop.clone(),
         messages: Some(messages),

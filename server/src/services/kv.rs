@@ -4,7 +4,6 @@ use std::future::ready;
 
 use futures_util::stream::{self, StreamExt as _};
 use quorate_core::auth::{Identity, Rules, permit_read_txn};
-use quorate_core::boundary::Response as Applied;
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::{Listing, is_in_order};
 use quorate_core::request;
@@ -18,7 +17,7 @@ use super::caller::Caller;
 use super::incremental::{LazyRangeResponse, ResponseKind};
 use super::leader_watch::ResponseStream;
 use super::propose::{propose, read_index};
-use super::{incremental, large, mismatch, quota, range_stream, status};
+use super::{Api, OrStatus as _, incremental, large, quota, range_stream, status};
 use crate::accounting::charge_to_current_client;
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler::{self, QueuePermit};
@@ -34,20 +33,14 @@ const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
 /// cheaper for small responses. Larger responses are encoded incrementally from the stored rows.
 const DECODED_KEYS_MAX: i64 = 4;
 
-/// The `etcdserverpb.KV` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Kv {
-    pub(in crate::services) event_loop: EventLoop,
-}
-
 #[async_trait]
-impl kv_server::Kv for Kv {
+impl kv_server::Kv for Api {
     async fn range(
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let is_compressed = is_compressed(&request);
         range(caller, request.into_inner(), is_compressed).await
     }
@@ -59,10 +52,10 @@ impl kv_server::Kv for Kv {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let span = TraceContext::of(&request).begin(&StreamedRange(request.get_ref()));
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let is_compressed = is_compressed(&request);
         let range = request.into_inner();
-        range_stream::check(&range)?;
+        request::check_range_stream(&range).or_status()?;
         if !range.serializable {
             read_index(&self.event_loop).await?;
         }
@@ -85,7 +78,7 @@ impl kv_server::Kv for Kv {
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
         let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         put(caller, request.into_inner()).await
     }
 
@@ -94,10 +87,9 @@ impl kv_server::Kv for Kv {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
-        delete_as(&caller, request.into_inner())
-            .await
-            .map(Response::new)
+        let caller = self.caller(&request);
+        let response = delete_as(&caller, request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 
     async fn txn(
@@ -105,7 +97,7 @@ impl kv_server::Kv for Kv {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         txn(caller, request.into_inner()).await
     }
 
@@ -114,16 +106,10 @@ impl kv_server::Kv for Kv {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
-        caller.authorize(Rpc::Compact).await?;
+        let caller = self.authorize(&request, Rpc::Compact).await?;
         let compaction = request.into_inner();
-        match propose(&caller, |internal| internal.compaction = Some(compaction)).await? {
-            Applied::Compact(mut response) => {
-                caller.state().fill(&mut response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatch()),
-        }
+        let response = propose(&caller, |internal| internal.compaction = Some(compaction)).await?;
+        Ok(Response::new(response))
     }
 }
 
@@ -153,14 +139,9 @@ pub(super) async fn put(
     put: pb::PutRequest,
 ) -> Result<Response<pb::PutResponse>, Status> {
     quota::check(&caller, request::put_cost_bytes(&put)).await?;
-    request::check_put(&put).map_err(|error| status(&error))?;
-    match propose(&caller, |internal| internal.put = Some(put)).await? {
-        Applied::Put(mut response) => {
-            caller.state().fill(&mut response.header);
-            Ok(Response::new(response))
-        }
-        _ => Err(mismatch()),
-    }
+    request::check_put(&put).or_status()?;
+    let response = propose(&caller, |internal| internal.put = Some(put)).await?;
+    Ok(Response::new(response))
 }
 
 /// Handles `Txn`.
@@ -204,7 +185,7 @@ async fn execute_range(
     if !range.serializable && state.is_learner() {
         return Err(status(&RequestError::NotSupportedForLearner));
     }
-    request::check_range(range).map_err(|error| status(&error))?;
+    request::check_range(range).or_status()?;
     if !range.serializable {
         read_index(caller.event_loop()).await?;
     }
@@ -230,14 +211,8 @@ pub(super) async fn delete_as(
     caller: &Caller,
     delete: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Status> {
-    request::check_delete_range(&delete).map_err(|error| status(&error))?;
-    match propose(caller, |internal| internal.delete_range = Some(delete)).await? {
-        Applied::DeleteRange(mut response) => {
-            caller.state().fill(&mut response.header);
-            Ok(response)
-        }
-        _ => Err(mismatch()),
-    }
+    request::check_delete_range(&delete).or_status()?;
+    propose(caller, |internal| internal.delete_range = Some(delete)).await
 }
 
 /// Executes a transaction with the permissions of `caller`. A read-only transaction bypasses the
@@ -248,27 +223,22 @@ pub(super) async fn txn_as(
 ) -> Result<pb::TxnResponse, Status> {
     quota::check(caller, request::txn_cost_bytes(&txn)).await?;
     let state = caller.state();
-    request::check_txn(&txn, state.limits.txn_operations_max).map_err(|error| status(&error))?;
-    let mut response = if request::is_read_only(&txn) {
-        if !request::is_serializable(&txn) {
-            read_index(caller.event_loop()).await?;
-        }
-        let permit = caller
-            .permit(|rules, identity| permit_read_txn(rules, identity, &txn))
-            .await?;
-        // Always read off the IO thread, because a transaction can contain many ranges of any size.
-        let view = state.view.clone();
-        let response = run_blocking(move || view.read_txn(&txn)).await?;
-        permit.revalidate(state)?;
-        let ranges = sum_of_ranges(&response, |_| 1);
-        state.metrics.thread().ranges.add(ranges as u64);
-        response
-    } else {
-        match propose(caller, |internal| internal.txn = Some(txn)).await? {
-            Applied::Txn(response) => response,
-            _ => return Err(mismatch()),
-        }
-    };
+    request::check_txn(&txn, state.limits.txn_operations_max).or_status()?;
+    if !request::is_read_only(&txn) {
+        return propose(caller, |internal| internal.txn = Some(txn)).await;
+    }
+    if !request::is_serializable(&txn) {
+        read_index(caller.event_loop()).await?;
+    }
+    let permit = caller
+        .permit(|rules, identity| permit_read_txn(rules, identity, &txn))
+        .await?;
+    // Always read off the IO thread, because a transaction can contain many ranges of any size.
+    let view = state.view.clone();
+    let mut response = run_blocking(move || view.read_txn(&txn)).await?;
+    permit.revalidate(state)?;
+    let ranges = sum_of_ranges(&response, |_| 1);
+    state.metrics.thread().ranges.add(ranges as u64);
     state.fill(&mut response.header);
     Ok(response)
 }
@@ -297,7 +267,7 @@ pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> R
     let fill = |internal: &mut pb::InternalRaftRequest| internal.compaction = Some(compaction);
     match propose(&Caller::internal(event_loop), fill).await {
         Err(error) if error.message() == RequestError::Compacted.message() => Ok(()),
-        result => result.map(drop),
+        result => result,
     }
 }
 
@@ -316,13 +286,10 @@ fn try_read_inline(
         return Ok(None);
     }
     let result = match is_lazy {
-        true => state.view.list(range).map(lazy_result),
-        false => state
-            .view
-            .range(range)
-            .map(|response| RangeResult::Materialized(response, None)),
+        true => lazy_result(state.view.list(range).or_status()?),
+        false => RangeResult::Materialized(state.view.range(range).or_status()?, None),
     };
-    result.map(Some).map_err(|error| status(&error))
+    Ok(Some(result))
 }
 
 /// Reads a large range on the blocking thread pool. An event loop runs one such read at a time,
@@ -336,9 +303,7 @@ async fn read_on_blocking_pool(
     let view = caller.state().view.clone();
     let encode_permit = scheduler::acquire_encoding_permit(caller.event_loop()).await;
     if allow_lazy {
-        return run_blocking(move || view.list(&range))
-            .await
-            .map(lazy_result);
+        return Ok(lazy_result(run_blocking(move || view.list(&range)).await?));
     }
     let response = run_blocking(move || view.range(&range)).await?;
     Ok(RangeResult::Materialized(response, Some(encode_permit)))
@@ -362,16 +327,15 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
         count_only: true,
         ..range.clone()
     };
-    let counted = state.view.range(&count).map_err(|error| status(&error))?;
+    let counted = state.view.range(&count).or_status()?;
     Ok(counted.count)
 }
 
 /// Returns whether the client accepts a compressed response. Compression requires encoding the
 /// whole message at once.
 fn is_compressed<T>(request: &Request<T>) -> bool {
-    request
-        .metadata()
-        .contains_key(compression::ACCEPT_ENCODING)
+    let metadata = request.metadata();
+    metadata.contains_key(compression::ACCEPT_ENCODING)
 }
 
 /// Runs a long read on the blocking thread pool, so that it does not stall the IO thread's other
@@ -380,7 +344,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(charge_to_current_client(read)).await {
-        Ok(read) => read.map_err(|error| status(&error)),
+        Ok(read) => read.or_status(),
         Err(_) => Err(Status::internal("quorate: the read was aborted")),
     }
 }

@@ -1,7 +1,6 @@
 //! The Lease service. Grants and revocations go through the Raft log; the leader handles renewals
 //! and TTL queries.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
@@ -16,8 +15,7 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 use super::caller::Caller;
 use super::leader_watch::{ResponseStream, until_leaderless};
 use super::propose::{propose, propose_with_ticket};
-use super::{admission, forward, mismatch, quota, status};
-use crate::event_loop::EventLoop;
+use super::{Api, OrStatus as _, admission, forward, mismatch, quota};
 use crate::rpc::Rpc;
 use crate::spans::TraceContext;
 
@@ -26,21 +24,14 @@ use crate::spans::TraceContext;
 /// Responses stay in request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
 
-/// The `etcdserverpb.Lease` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Lease {
-    pub(in crate::services) event_loop: EventLoop,
-}
-
 #[async_trait]
-impl lease_server::Lease for Lease {
+impl lease_server::Lease for Api {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let mut span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
-        caller.authorize(Rpc::LeaseGrant).await?;
+        let caller = self.authorize(&request, Rpc::LeaseGrant).await?;
         let granted = grant_as(&caller, request.into_inner()).await?;
         if let Some(span) = &mut span {
             span.granted(granted.id);
@@ -53,16 +44,10 @@ impl lease_server::Lease for Lease {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let _span = TraceContext::of(&request).begin(request.get_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
-        caller.authorize(Rpc::LeaseRevoke).await?;
+        let caller = self.authorize(&request, Rpc::LeaseRevoke).await?;
         let revoke = request.into_inner();
-        match propose(&caller, |internal| internal.lease_revoke = Some(revoke)).await? {
-            NodeResponse::LeaseRevoke(mut response) => {
-                caller.state().fill(&mut response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatch()),
-        }
+        let response = propose(&caller, |internal| internal.lease_revoke = Some(revoke)).await?;
+        Ok(Response::new(response))
     }
 
     type LeaseKeepAliveStream = ResponseStream<pb::LeaseKeepAliveResponse>;
@@ -72,9 +57,9 @@ impl lease_server::Lease for Lease {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let requires_leader = admission::requires_leader(request.metadata().as_ref());
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let trace = TraceContext::of(&request);
-        let state = Arc::clone(self.event_loop.state());
+        let state = Arc::clone(self.state());
         let reader = (state, request.into_inner());
         let incoming = stream::try_unfold(reader, |(state, mut requests)| async move {
             let request = requests.message().await.inspect_err(|error| {
@@ -92,30 +77,25 @@ impl lease_server::Lease for Lease {
                 renew_as(&caller, request.id, header).await
             }
         });
-        let state = self.event_loop.state();
-        Ok(Response::new(until_leaderless(
-            state,
-            requires_leader,
-            renewals,
-        )))
+        let responses = until_leaderless(self.state(), requires_leader, renewals);
+        Ok(Response::new(responses))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.authorize(&request, Rpc::LeaseTimeToLive).await?;
         let request = request.into_inner();
-        caller.authorize(Rpc::LeaseTimeToLive).await?;
         let permit = if request.keys {
-            let permit = caller.permit_lease(Some(LeaseId(request.id)), false).await;
-            Some(permit.map_err(|error| status(&error))?)
+            let id = LeaseId(request.id);
+            Some(caller.permit_lease(Some(id), false).await?)
         } else {
             None
         };
         let mut response = forward::time_to_live(&self.event_loop, &request)
             .await
-            .map_err(|error| status(&error))?;
+            .or_status()?;
         permit.map_or(Ok(()), |permit| permit.revalidate(caller.state()))?;
         if request.keys {
             // Check the returned keys too: the leader may report keys that this member has not
@@ -135,22 +115,15 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
-        let permit = caller.permit_lease(None, false).await;
-        let permit = permit.map_err(|error| status(&error))?;
-        match self
-            .event_loop
-            .request(NodeRequest::LeaseLeases)
-            .await
-            .map_err(|error| status(&error))?
-        {
-            NodeResponse::LeaseLeases(mut response) => {
-                permit.revalidate(caller.state())?;
-                caller.state().fill(&mut response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatch()),
-        }
+        let caller = self.caller(&request);
+        let permit = caller.permit_lease(None, false).await?;
+        let listed = self.event_loop.request(NodeRequest::LeaseLeases).await;
+        let NodeResponse::LeaseLeases(mut response) = listed.or_status()? else {
+            return Err(mismatch());
+        };
+        permit.revalidate(caller.state())?;
+        caller.state().fill(&mut response.header);
+        Ok(Response::new(response))
     }
 }
 
@@ -173,12 +146,11 @@ async fn renew_as(
     id: i64,
     header: pb::ResponseHeader,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    let permit = caller.permit_lease(Some(LeaseId(id)), true).await;
-    let permit = permit.map_err(|error| status(&error))?;
+    let permit = caller.permit_lease(Some(LeaseId(id)), true).await?;
     permit.revalidate(caller.state())?;
     let ttl = forward::renew(caller.event_loop(), LeaseId(id))
         .await
-        .map_err(|error| status(&error))?;
+        .or_status()?;
     Ok(pb::LeaseKeepAliveResponse {
         header: Some(header),
         id,
@@ -197,16 +169,8 @@ pub(super) async fn grant_as(
         // As in etcd, the lease ID is the request ID with the sign bit cleared.
         grant.id = (ticket.0 & i64::MAX as u64) as i64;
     }
-    let granted = propose_with_ticket(ticket, caller, |internal| {
-        internal.lease_grant = Some(grant);
-    });
-    match granted.await? {
-        NodeResponse::LeaseGrant(mut response) => {
-            caller.state().fill(&mut response.header);
-            Ok(response)
-        }
-        _ => Err(mismatch()),
-    }
+    let fill = |internal: &mut pb::InternalRaftRequest| internal.lease_grant = Some(grant);
+    propose_with_ticket(ticket, caller, fill).await
 }
 
 #[cfg(test)]

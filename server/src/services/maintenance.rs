@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
+use quorate_core::boundary::Request as NodeRequest;
 use quorate_core::checkpoint::CheckpointError;
 use quorate_core::error::RequestError;
 use quorate_core::types::{MemberId, Revision};
@@ -11,39 +11,30 @@ use quorate_net::grpc::etcdserverpb::maintenance_server;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::caller::Caller;
 use super::leader_watch::ResponseStream;
 use super::propose::propose;
-use super::{downgrade, mismatch, snapshot, status};
+use super::{Api, OrStatus as _, downgrade, snapshot, status};
 use crate::config::ETCD_VERSION;
 use crate::corruption_check;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::{ServerState, is_v38_client};
 
-/// The `etcdserverpb.Maintenance` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Maintenance {
-    pub(in crate::services) event_loop: EventLoop,
-}
-
 #[async_trait]
-impl maintenance_server::Maintenance for Maintenance {
+impl maintenance_server::Maintenance for Api {
     async fn status(
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::Status)
-            .await?;
-        Ok(Response::new(status_response(self.event_loop.state())))
+        self.authorize(&request, Rpc::Status).await?;
+        Ok(Response::new(status_response(self.state())))
     }
 
     async fn alarm(
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let alarm = request.into_inner();
         if alarm.action() == pb::alarm_request::AlarmAction::Get {
             caller.require_user().await?;
@@ -51,27 +42,20 @@ impl maintenance_server::Maintenance for Maintenance {
             caller.require_admin().await?;
         }
         // As in etcd, even a GET goes through the Raft log, which makes the response linearizable.
-        match propose(&caller, |internal| internal.alarm = Some(alarm)).await? {
-            NodeResponse::Alarm(mut response) => {
-                caller.state().fill(&mut response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatch()),
-        }
+        let response = propose(&caller, |internal| internal.alarm = Some(alarm)).await?;
+        Ok(Response::new(response))
     }
 
     async fn hash_kv(
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::HashKv)
-            .await?;
+        self.authorize(&request, Rpc::HashKv).await?;
         let revision = Revision(request.into_inner().revision);
-        let state = self.event_loop.state();
+        let state = self.state();
         let hashed = corruption_check::hash_local(state, revision)
             .await
-            .map_err(|error| status(&error))?;
+            .or_status()?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(state.header(0)),
             hash: hashed.hash.hash,
@@ -84,12 +68,10 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::MoveLeader)
-            .await?;
+        self.authorize(&request, Rpc::MoveLeader).await?;
         let target = MemberId(request.into_inner().target_id);
-        let state = self.event_loop.state();
-        check_transfer(state, target).map_err(|error| status(&error))?;
+        let state = self.state();
+        check_transfer(state, target).or_status()?;
         if target != state.member {
             transfer(&self.event_loop, target).await?;
         }
@@ -101,10 +83,8 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::Hash)
-            .await?;
-        let state = self.event_loop.state();
+        self.authorize(&request, Rpc::Hash).await?;
+        let state = self.state();
         let start = Instant::now();
         let (hash, revision) = hash_data(&self.event_loop).await?;
         state.metrics.hash.observe(start.elapsed());
@@ -120,10 +100,8 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::Defragment)
-            .await?;
-        let state = self.event_loop.state();
+        self.authorize(&request, Rpc::Defragment).await?;
+        let state = self.state();
         let defragmenting = state.metrics.work.defragment();
         snapshot::checkpoint_now(&self.event_loop).await?;
         defragmenting.done();
@@ -137,24 +115,18 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::Snapshot)
-            .await?;
-        Ok(Response::new(
-            snapshot::stream_snapshot(&self.event_loop).await?,
-        ))
+        self.authorize(&request, Rpc::Snapshot).await?;
+        let chunks = snapshot::stream_snapshot(&self.event_loop).await?;
+        Ok(Response::new(chunks))
     }
 
     async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        Caller::from_request(&self.event_loop, &request)
-            .authorize(Rpc::Downgrade)
-            .await?;
-        downgrade::downgrade(&self.event_loop, request.into_inner())
-            .await
-            .map(Response::new)
+        self.authorize(&request, Rpc::Downgrade).await?;
+        let response = downgrade::downgrade(&self.event_loop, request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 }
 
@@ -184,11 +156,8 @@ fn status_response(state: &ServerState) -> pb::StatusResponse {
         errors.push(RequestError::NoLeader.message().to_owned());
     }
     for alarm in member_status.alarms.iter() {
-        errors.push(format!(
-            "memberID:{} alarm:{} ",
-            alarm.member_id,
-            alarm.alarm().as_str_name()
-        ));
+        let (member, kind) = (alarm.member_id, alarm.alarm().as_str_name());
+        errors.push(format!("memberID:{member} alarm:{kind} "));
     }
     let downgrade = member_status.downgrade.clone().unwrap_or_default();
     let downgrade_info = pb::DowngradeInfo {
@@ -223,11 +192,8 @@ fn check_transfer(state: &ServerState, target: MemberId) -> Result<(), RequestEr
     if member_status.leader != Some(state.member) {
         return Err(RequestError::NotLeader);
     }
-    if !member_status
-        .members
-        .iter()
-        .any(|member| member.id == target.0 && !member.is_learner)
-    {
+    let mut members = member_status.members.iter();
+    if !members.any(|member| member.id == target.0 && !member.is_learner) {
         return Err(RequestError::BadLeaderTransferee);
     }
     Ok(())

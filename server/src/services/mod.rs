@@ -54,6 +54,7 @@ use tower::Service as _;
 
 use self::api_version::ClientProfile;
 use self::call_metrics::CallTracker;
+use self::caller::Caller;
 pub(crate) use self::caller::CertificateName;
 pub(crate) use self::cluster::promote_forwarded;
 pub(crate) use self::kv::compact_internal;
@@ -62,84 +63,53 @@ pub(crate) use self::quota::set_no_space_alarm;
 #[cfg(not(madsim))]
 pub(crate) use self::snapshot::start_snapshot;
 #[cfg(not(madsim))]
-pub(crate) use self::snapshot_writer::{SnapshotChunk, StreamedSnapshot};
+pub(crate) use self::snapshot_writer::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
+use crate::state::ServerState;
 
 /// All services of one event loop.
 #[derive(Debug)]
 pub(crate) struct Services {
     event_loop: EventLoop,
-    kv: KvServer<kv::Kv>,
-    watch: WatchServer<watch::Watch>,
-    lease: LeaseServer<lease::Lease>,
-    cluster: ClusterServer<cluster::Cluster>,
-    maintenance: MaintenanceServer<maintenance::Maintenance>,
-    auth: AuthServer<auth::Auth>,
-    lock: LockServer<concurrency::Lock>,
-    election: ElectionServer<concurrency::Election>,
-    health: HealthServer<health::Health>,
+    kv: KvServer<Api>,
+    watch: WatchServer<Api>,
+    lease: LeaseServer<Api>,
+    cluster: ClusterServer<Api>,
+    maintenance: MaintenanceServer<Api>,
+    auth: AuthServer<Api>,
+    lock: LockServer<Api>,
+    election: ElectionServer<Api>,
+    health: HealthServer<Api>,
 }
 
 impl Services {
     /// Creates the services for one event loop.
     pub(crate) fn new(event_loop: EventLoop) -> Self {
         let receive_max = event_loop.state().limits.receive_bytes_max();
-        let clone_loop = || event_loop.clone();
+        let api = Arc::new(Api {
+            event_loop: event_loop.clone(),
+        });
+        // The generated servers have the same builder methods, but share no trait for them.
+        macro_rules! server {
+            ($server:ident) => {
+                $server::from_arc(Arc::clone(&api))
+                    .max_decoding_message_size(receive_max)
+                    .accept_compressed(Gzip)
+                    .send_compressed(Gzip)
+            };
+        }
         Self {
-            kv: KvServer::new(kv::Kv {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            watch: WatchServer::new(watch::Watch {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            lease: LeaseServer::new(lease::Lease {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            cluster: ClusterServer::new(cluster::Cluster {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            maintenance: MaintenanceServer::new(maintenance::Maintenance {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            auth: AuthServer::new(auth::Auth {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            lock: LockServer::new(concurrency::Lock {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            election: ElectionServer::new(concurrency::Election {
-                event_loop: clone_loop(),
-            })
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(Gzip)
-            .send_compressed(Gzip),
-            health: HealthServer::new(health::Health)
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
             event_loop,
+            kv: server!(KvServer),
+            watch: server!(WatchServer),
+            lease: server!(LeaseServer),
+            cluster: server!(ClusterServer),
+            maintenance: server!(MaintenanceServer),
+            auth: server!(AuthServer),
+            lock: server!(LockServer),
+            election: server!(ElectionServer),
+            health: server!(HealthServer),
         }
     }
 
@@ -181,22 +151,16 @@ impl Services {
         );
         call.attach_trace(request);
         let profile = ClientProfile::from_headers(rpc, request.headers());
-        let admitted = compression::negotiate(request.headers_mut()).and_then(|()| {
-            admission::admit(&self.event_loop, rpc, request.headers())
-                .map_err(|error| status(&error))
-        });
+        let admitted = compression::negotiate(request.headers_mut())
+            .and_then(|()| admission::admit(&self.event_loop, rpc, request.headers()).or_status());
         (call, profile, admitted)
     }
 
     /// Dispatches a call to the tonic server for its service. Cloning a server per call is cheap:
     /// it copies an `Arc` and the size limits.
     fn route(&self, request: Request<Body>) -> HandlerFuture {
-        let path = request.uri().path();
-        let service = path
-            .get(1..)
-            .and_then(|path| path.split_once('/'))
-            .map_or("", |(service, _)| service);
-        match service {
+        let path = request.uri().path().get(1..).unwrap_or_default();
+        match path.split_once('/').map_or("", |(service, _)| service) {
             "etcdserverpb.KV" => self.kv.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
             "etcdserverpb.Lease" => self.lease.clone().call(request),
@@ -208,6 +172,31 @@ impl Services {
             "v3electionpb.Election" => self.election.clone().call(request),
             unknown => reject(Status::unimplemented(format!("unknown service {unknown}"))),
         }
+    }
+}
+
+/// Implements the generated trait of every gRPC service, each in its own submodule.
+#[derive(Debug)]
+struct Api {
+    event_loop: EventLoop,
+}
+
+impl Api {
+    fn state(&self) -> &Arc<ServerState> {
+        self.event_loop.state()
+    }
+
+    /// Extracts the caller's credentials from a request, without checking them.
+    fn caller<T>(&self, request: &tonic::Request<T>) -> Caller {
+        let headers = request.metadata().as_ref();
+        Caller::from_parts(&self.event_loop, headers, request.extensions())
+    }
+
+    /// Returns the caller of a request if it may invoke `rpc`.
+    async fn authorize<T>(&self, request: &tonic::Request<T>, rpc: Rpc) -> Result<Caller, Status> {
+        let caller = self.caller(request);
+        caller.authorize(rpc).await?;
+        Ok(caller)
     }
 }
 
@@ -254,8 +243,25 @@ fn status(error: &RequestError) -> Status {
     Status::new(Code::from(error.code() as i32), error.message())
 }
 
-/// Returns the status for a node response whose type does not match the request. That is a bug, but
+/// Converts the error of a result to a gRPC status.
+trait OrStatus<T> {
+    fn or_status(self) -> Result<T, Status>;
+}
+
+impl<T> OrStatus<T> for Result<T, RequestError> {
+    fn or_status(self) -> Result<T, Status> {
+        self.map_err(|error| status(&error))
+    }
+}
+
+/// The error message for a node response whose type does not match the request. That is a bug, but
 /// not one that justifies exiting.
+const MISMATCH: &str = "quorate: internal error: unexpected response type";
+
 fn mismatch() -> Status {
-    Status::internal("quorate: internal error: unexpected response type")
+    Status::internal(MISMATCH)
+}
+
+fn mismatch_error() -> RequestError {
+    RequestError::Other(MISMATCH.into())
 }

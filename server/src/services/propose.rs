@@ -11,38 +11,91 @@ use quorate_proto::{encode_entry, etcdserverpb as pb};
 use tonic::Status;
 
 use super::caller::Caller;
-use super::{mismatch, status};
+use super::{OrStatus as _, mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
-/// Proposes a request on behalf of `caller` and waits until it is applied. `fill` must set exactly
-/// one request field.
-pub(super) async fn propose(
+/// A gRPC response that is built from the result of an applied proposal.
+pub(super) trait FromApplied: Sized {
+    /// Extracts the response and completes its header. Returns `None` if `applied` is the result of
+    /// another type of request.
+    fn from_applied(applied: Response, state: &ServerState) -> Option<Self>;
+}
+
+/// Discards the result.
+impl FromApplied for () {
+    fn from_applied(_: Response, _: &ServerState) -> Option<Self> {
+        Some(())
+    }
+}
+
+/// Implements [`FromApplied`] from rows of the form `response type: pattern => response`.
+macro_rules! from_applied {
+    ($($message:ident: $pattern:pat => $response:expr,)*) => {$(
+        impl FromApplied for pb::$message {
+            fn from_applied(applied: Response, state: &ServerState) -> Option<Self> {
+                let $pattern = applied else { return None };
+                let mut response = $response;
+                state.fill(&mut response.header);
+                Some(response)
+            }
+        }
+    )*};
+}
+
+from_applied! {
+    PutResponse: Response::Put(response) => response,
+    DeleteRangeResponse: Response::DeleteRange(response) => response,
+    TxnResponse: Response::Txn(response) => response,
+    CompactionResponse: Response::Compact(response) => response,
+    LeaseGrantResponse: Response::LeaseGrant(response) => response,
+    LeaseRevokeResponse: Response::LeaseRevoke(response) => response,
+    AlarmResponse: Response::Alarm(response) => response,
+    AuthenticateResponse: Response::Authenticate(response) => response,
+    AuthStatusResponse: Response::AuthStatus(response) => response,
+    AuthUserGetResponse: Response::UserGet(response) => response,
+    AuthUserListResponse: Response::UserList(response) => response,
+    AuthRoleGetResponse: Response::RoleGet(response) => response,
+    AuthRoleListResponse: Response::RoleList(response) => response,
+    AuthEnableResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthDisableResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthUserAddResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthUserDeleteResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthUserChangePasswordResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthUserGrantRoleResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthUserRevokeRoleResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthRoleAddResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthRoleDeleteResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthRoleGrantPermissionResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+    AuthRoleRevokePermissionResponse: Response::AuthChanged(it) => Self { header: Some(it) },
+}
+
+/// Proposes a request on behalf of `caller`, waits until it is applied, and returns its response.
+/// `fill` must set exactly one request field.
+pub(super) async fn propose<R: FromApplied>(
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
-) -> Result<Response, Status> {
+) -> Result<R, Status> {
     let ticket = caller.event_loop().take_ticket();
     propose_with_ticket(ticket, caller, fill).await
 }
 
 /// Like [`propose`], but uses a ticket (request ID) that was allocated in advance.
-pub(super) async fn propose_with_ticket(
+pub(super) async fn propose_with_ticket<R: FromApplied>(
     ticket: Ticket,
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
-) -> Result<Response, Status> {
-    let identity = caller.identity().await.map_err(|error| status(&error))?;
-    let entry = encode(caller.state(), ticket, identity.unwrap_or_default(), fill)?;
-    caller
-        .event_loop()
+) -> Result<R, Status> {
+    let (event_loop, state) = (caller.event_loop(), caller.state());
+    let identity = caller.identity().await.or_status()?;
+    let entry = encode(state, ticket, identity.unwrap_or_default(), fill)?;
+    let applied = event_loop
         .request_with_ticket(ticket, Request::Propose(entry))
-        .await
-        .map_err(|error| {
-            if error == RequestError::Timeout {
-                caller.state().metrics.proposals_failed.increment();
-            }
-            status(&error)
-        })
+        .await;
+    if matches!(applied, Err(RequestError::Timeout)) {
+        state.metrics.proposals_failed.increment();
+    }
+    R::from_applied(applied.or_status()?, state).ok_or_else(mismatch)
 }
 
 /// Proposes a request without waiting for the result, and ignores any error.
@@ -85,7 +138,7 @@ fn encode(
     // Validation decodes the entry again, so skip it for puts: they have no nesting to check, and
     // they make up nearly all entries.
     if !is_put {
-        entry::check(&entry).map_err(|error| status(&error))?;
+        entry::check(&entry).or_status()?;
     }
     Ok(entry)
 }

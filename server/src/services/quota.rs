@@ -43,5 +43,5 @@ pub(crate) async fn set_no_space_alarm(
         alarm: pb::AlarmType::Nospace.into(),
     };
     let fill = |internal: &mut pb::InternalRaftRequest| internal.alarm = Some(alarm);
-    propose(&Caller::internal(event_loop), fill).await.map(drop)
+    propose(&Caller::internal(event_loop), fill).await
 }

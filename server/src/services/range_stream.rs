@@ -11,12 +11,11 @@ use futures_util::stream::{self, TryStreamExt as _};
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
-use tonic::Status;
 
 use super::caller::ReadPermit;
 use super::incremental::LazyRangeResponse;
 use super::leader_watch::ResponseStream;
-use super::{kv, status};
+use super::{OrStatus as _, kv};
 use crate::spans::OperationSpan;
 use crate::state::ServerState;
 
@@ -59,7 +58,7 @@ pub(super) fn chunks(
                 return Ok(None);
             }
             let (mut chunk, cursor) = if cursor.can_read_inline(&state) {
-                let chunk = cursor.next(&state.view).map_err(|error| status(&error))?;
+                let chunk = cursor.next(&state.view).or_status()?;
                 (chunk, cursor)
             } else {
                 let view = state.view.clone();
@@ -112,24 +111,20 @@ impl RangeCursor {
     }
 
     fn next(&mut self, view: &View) -> Result<LazyRangeResponse, RequestError> {
-        self.remaining.limit = self
-            .remaining_limit
-            .map_or(self.chunk_keys, |remaining_limit| {
-                remaining_limit.min(self.chunk_keys)
-            });
+        let remaining_limit = self.remaining_limit.unwrap_or(i64::MAX);
+        self.remaining.limit = remaining_limit.min(self.chunk_keys);
         // Only the first read counts the keys.
         let mut rows = if self.first.is_none() {
-            view.list(&self.remaining)?
-        } else {
-            view.list_uncounted(&self.remaining)?
-        };
-        if self.first.is_none() {
+            let rows = view.list(&self.remaining)?;
             let header = rows.header();
             if self.remaining.revision <= 0 {
                 self.remaining.revision = header.revision;
             }
             self.first = Some((header, rows.count));
-        }
+            rows
+        } else {
+            view.list_uncounted(&self.remaining)?
+        };
         if let Some(remaining_limit) = &mut self.remaining_limit {
             *remaining_limit -= rows.len() as i64;
         }
@@ -157,11 +152,6 @@ impl RangeCursor {
             self.chunk_keys = (self.chunk_keys / 2).max(1);
         }
     }
-}
-
-/// Rejects a request with options that `RangeStream` does not support.
-pub(super) fn check(range: &pb::RangeRequest) -> Result<(), Status> {
-    quorate_core::request::check_range_stream(range).map_err(|error| status(&error))
 }
 
 #[cfg(test)]

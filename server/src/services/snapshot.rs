@@ -8,8 +8,9 @@
 //! The snapshot is generated while it is sent (see [`super::snapshot_writer`]). The checkpoint on
 //! disk is not used.
 
+use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -25,7 +26,7 @@ use super::leader_watch::ResponseStream;
 use super::snapshot_writer::{
     SPILL_TIMEOUT, SnapshotChunk, SnapshotReceiver, StreamedSnapshot, snapshot_channel,
 };
-use super::{mismatch, status};
+use super::{OrStatus as _, mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::metrics::Metrics;
@@ -64,11 +65,8 @@ pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status>
     loop {
         // A checkpoint that was already in progress also completes this request, but may be too
         // old. Retry in that case.
-        match event_loop
-            .request(Request::Checkpoint)
-            .await
-            .map_err(|error| status(&error))?
-        {
+        let checkpointed = event_loop.request(Request::Checkpoint).await;
+        match checkpointed.or_status()? {
             Response::Checkpointed(index) if index >= target_index => return Ok(()),
             Response::Checkpointed(_) => {}
             _ => return Err(mismatch()),
@@ -83,13 +81,11 @@ pub(super) async fn stream_snapshot(
 ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
     let start = Instant::now();
     let slot = event_loop.state().snapshot_transfers.admit().await;
-    let StreamedSnapshot {
-        revision, receiver, ..
-    } = start_snapshot(event_loop).await?;
+    let snapshot = start_snapshot(event_loop).await?;
     let state = event_loop.state();
-    let header = is_v38_client().then(|| state.header(revision.0));
+    let header = is_v38_client().then(|| state.header(snapshot.revision.0));
     let blob_stream = BlobStream {
-        receiver,
+        receiver: snapshot.receiver,
         buffered: Bytes::new(),
         spilled: None,
         remaining: 0,
@@ -141,7 +137,7 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
         writer.run();
         drop(permit);
     });
-    started.map_err(|error| snapshot_error(&error.to_string()))?;
+    started.map_err(snapshot_error)?;
     Ok(StreamedSnapshot {
         index,
         revision,
@@ -150,11 +146,7 @@ pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSna
 }
 
 pub(super) async fn pin_applied_state(event_loop: &EventLoop) -> Result<SharedJob, Status> {
-    match event_loop
-        .request(Request::Image)
-        .await
-        .map_err(|error| status(&error))?
-    {
+    match event_loop.request(Request::Image).await.or_status()? {
         Response::Image(job) => Ok(job),
         _ => Err(mismatch()),
     }
@@ -175,12 +167,8 @@ impl BlobStream {
             if self.remaining > 0
                 && let Some(spilled) = &mut self.spilled
             {
-                let length = self.remaining.min(BLOB_BYTES as u64);
-                let mut blob =
-                    vec![0; usize::try_from(length).expect("a blob is at most BLOB_BYTES long")];
-                spilled
-                    .read_exact(&mut blob)
-                    .map_err(|it| spill_read_error(&it))?;
+                let mut blob = vec![0; self.remaining.min(BLOB_BYTES as u64) as usize];
+                spilled.read_exact(&mut blob).map_err(snapshot_error)?;
                 self.buffered = blob.into();
                 continue;
             }
@@ -194,7 +182,7 @@ impl BlobStream {
                     self.metrics.work.image_sent.observe(took);
                     return Ok(Some(self.message(Bytes::copy_from_slice(&digest))));
                 }
-                Some(SnapshotChunk::Failed(reason)) => return Err(snapshot_error(&reason)),
+                Some(SnapshotChunk::Failed(reason)) => return Err(snapshot_error(reason)),
                 None => return Err(snapshot_error("the snapshot writer stopped unexpectedly")),
             }
         }
@@ -210,12 +198,7 @@ impl BlobStream {
     }
 }
 
-fn spill_read_error(error: &io::Error) -> Status {
-    snapshot_error(&error.to_string())
-}
-
-fn snapshot_error(reason: &str) -> Status {
-    status(&RequestError::Other(
-        format!("quorate: cannot create the snapshot: {reason}").into(),
-    ))
+fn snapshot_error(reason: impl Display) -> Status {
+    let message = format!("quorate: cannot create the snapshot: {reason}");
+    status(&RequestError::Other(message.into()))
 }

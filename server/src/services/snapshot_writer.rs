@@ -75,6 +75,27 @@ impl Backpressure {
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Waits for a free slot in the queue and reserves it, deducting the time from `wait_budget`.
+    /// Returns `false` if the budget runs out first.
+    fn reserve(&self, wait_budget: &mut Duration) -> Result<bool, DiskError> {
+        let start = Instant::now();
+        let is_full =
+            |queue: &mut QueueState| queue.queued_chunks >= QUEUED_CHUNKS_MAX && !queue.is_closed;
+        let (mut queue, timed_out) = self
+            .changed
+            .wait_timeout_while(self.lock(), *wait_budget, is_full)
+            .unwrap_or_else(PoisonError::into_inner);
+        *wait_budget = wait_budget.saturating_sub(start.elapsed());
+        if queue.is_closed {
+            return Err(disconnected());
+        }
+        if timed_out.timed_out() {
+            return Ok(false);
+        }
+        queue.queued_chunks += 1;
+        Ok(true)
+    }
 }
 
 /// Generates one snapshot and sends it to a [`SnapshotReceiver`].
@@ -130,13 +151,11 @@ pub(super) fn snapshot_channel(
         },
         metrics,
     };
-    (
-        writer,
-        SnapshotReceiver {
-            chunks,
-            backpressure,
-        },
-    )
+    let receiver = SnapshotReceiver {
+        chunks,
+        backpressure,
+    };
+    (writer, receiver)
 }
 
 impl SnapshotWriter {
@@ -145,71 +164,39 @@ impl SnapshotWriter {
         let result = self.write();
         // Unpin the rows before the client learns that the snapshot is complete.
         drop(self.job);
-        let sent = match result {
-            Ok(digest) => {
-                let spilled = self.spill.file.take().map(SnapshotChunk::Spilled);
-                spilled
-                    .into_iter()
-                    .chain([SnapshotChunk::Digest(digest)])
-                    .try_for_each(|chunk| self.chunks.send(chunk))
-            }
-            Err(error) => self.chunks.send(SnapshotChunk::Failed(error.to_string())),
-        };
         // Sending fails only if the receiver was dropped, which needs no handling.
-        drop(sent);
+        let send = |chunk| drop(self.chunks.send(chunk));
+        match result {
+            Ok(digest) => {
+                if let Some(file) = self.spill.file {
+                    send(SnapshotChunk::Spilled(file));
+                }
+                send(SnapshotChunk::Digest(digest));
+            }
+            Err(error) => send(SnapshotChunk::Failed(error.to_string())),
+        }
     }
 
     fn write(&mut self) -> Result<[u8; 32], CheckpointError> {
-        let Self {
-            job,
-            chunks,
-            backpressure,
-            wait_budget,
-            spill,
-            metrics,
-        } = self;
-        let outline = job.stream_header()?;
-        chunks
-            .send(SnapshotChunk::Length(outline.bytes))
-            .map_err(|_| disconnected())?;
+        let send = |chunk| self.chunks.send(chunk).map_err(|_| disconnected());
+        let outline = self.job.stream_header()?;
+        send(SnapshotChunk::Length(outline.bytes))?;
         let mut digest = Sha256::new();
-        job.stream(&outline, |bytes| {
+        self.job.stream(&outline, |bytes| {
             digest.update(bytes);
-            if spill.file.is_none() && backpressure.reserve(wait_budget)? {
-                let data = SnapshotChunk::Data(Bytes::copy_from_slice(bytes));
-                return chunks.send(data).map_err(|_| disconnected());
+            if self.spill.file.is_none() && self.backpressure.reserve(&mut self.wait_budget)? {
+                return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
             }
-            if chunks.is_closed() {
+            if self.chunks.is_closed() {
                 return Err(disconnected());
             }
-            metrics.work.backup_spilled.add(bytes.len() as u64);
-            spill.append(bytes)
+            self.metrics.work.backup_spilled.add(bytes.len() as u64);
+            self.spill
+                .append(bytes)
+                .map_err(|error| self.spill.failed(&error))
         })?;
-        spill.rewind()?;
+        self.spill.rewind()?;
         Ok(digest.finalize().into())
-    }
-}
-
-impl Backpressure {
-    /// Waits for a free slot in the queue and reserves it, deducting the time from `wait_budget`.
-    /// Returns `false` if the budget runs out first.
-    fn reserve(&self, wait_budget: &mut Duration) -> Result<bool, DiskError> {
-        let start = Instant::now();
-        let is_full =
-            |queue: &mut QueueState| queue.queued_chunks >= QUEUED_CHUNKS_MAX && !queue.is_closed;
-        let (mut queue, timed_out) = self
-            .changed
-            .wait_timeout_while(self.lock(), *wait_budget, is_full)
-            .unwrap_or_else(PoisonError::into_inner);
-        *wait_budget = wait_budget.saturating_sub(start.elapsed());
-        if queue.is_closed {
-            return Err(disconnected());
-        }
-        if timed_out.timed_out() {
-            return Ok(false);
-        }
-        queue.queued_chunks += 1;
-        Ok(true)
     }
 }
 
@@ -243,22 +230,17 @@ struct SpillFile {
 }
 
 impl SpillFile {
-    fn append(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
-        let failed = |error: &io::Error| self.failed(error);
-        if self.file.is_none() {
-            let file = self.create().map_err(|error| failed(&error))?;
-            self.file = Some(file);
-        }
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => self.file.insert(self.create()?),
+        };
         #[cfg(not(madsim))]
-        if let Some(file) = &self.file {
-            crate::disk::space::check(file, bytes.len() as u64, SPILL_RESERVE_BYTES)
-                .map_err(|error| self.failed(&error))?;
-        }
-        let file = self.file.as_mut().expect("the spill file has been created");
+        crate::disk::space::check(file, bytes.len() as u64, SPILL_RESERVE_BYTES)?;
+        file.write_all(bytes)?;
         // The sync is not for durability. It prevents hundreds of MiB of dirty pages from being
         // flushed at once, which would delay WAL syncs.
-        let written = file.write_all(bytes).and_then(|()| file.sync_data());
-        written.map_err(|error| self.failed(&error))
+        file.sync_data()
     }
 
     fn create(&self) -> io::Result<File> {
@@ -304,12 +286,10 @@ mod tests {
     use std::thread;
 
     use quorate_core::checkpoint::{Contents, Job};
-    use quorate_core::mvcc::Store;
-    use quorate_core::types::{LeaseId, MemberId};
+    use quorate_core::mvcc::{Row, Store};
+    use quorate_core::types::LeaseId;
 
     use super::*;
-    use crate::config::FeatureGates;
-    use crate::metrics;
 
     const NEVER: Duration = Duration::from_secs(3600);
 
@@ -337,11 +317,7 @@ mod tests {
 
     fn start_writer(store: &Store, wait_budget: Duration) -> Fixture {
         let directory = tempfile::tempdir().unwrap();
-        let metrics = Arc::new(Metrics::new(metrics::Identity {
-            member: MemberId(1),
-            gates: FeatureGates::default(),
-            extensive: false,
-        }));
+        let metrics = Arc::new(Metrics::for_test());
         let spill = directory.path().join("spill");
         let (writer, receiver) =
             snapshot_channel(job(store), spill, wait_budget, Arc::clone(&metrics));
@@ -379,10 +355,10 @@ mod tests {
         }
     }
 
-    fn assert_snapshot_matches(store: &Store, bytes: Vec<u8>) {
-        let loaded = quorate_core::checkpoint::load(bytes.into()).unwrap();
-        let rows: Result<Vec<_>, _> = loaded.rows.collect();
-        assert_eq!(rows.unwrap(), store.view().history((0, 0), usize::MAX));
+    /// Loads a snapshot and returns its rows.
+    fn history_of(snapshot: Vec<u8>) -> Vec<Row> {
+        let loaded = quorate_core::checkpoint::load(snapshot.into()).unwrap();
+        loaded.rows.map(Result::unwrap).collect()
     }
 
     #[test]
@@ -391,7 +367,7 @@ mod tests {
         let mut fixture = start_writer(&store, NEVER);
         let bytes = receive_all(&mut fixture.receiver);
         fixture.writer.join().unwrap();
-        assert_snapshot_matches(&store, bytes);
+        assert_eq!(history_of(bytes), store.view().history((0, 0), usize::MAX));
         assert_eq!(fixture.metrics.work.backup_spilled.value(), 0);
     }
 
@@ -413,10 +389,7 @@ mod tests {
         store.compact(view.revision()).unwrap();
         let steps = (0..1000).position(|_| store.compact_step(10_000));
         assert!(steps.is_some(), "compaction is not blocked");
-        let loaded =
-            quorate_core::checkpoint::load(receive_all(&mut fixture.receiver).into()).unwrap();
-        let rows: Result<Vec<_>, _> = loaded.rows.collect();
-        assert_eq!(rows.unwrap(), before);
+        assert_eq!(history_of(receive_all(&mut fixture.receiver)), before);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
-use http_body::Frame;
+use http_body::{Body as HttpBody, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use prost::Message;
 use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, frame_header};
@@ -29,6 +29,14 @@ use super::framing::{prefix, trailers};
 use super::{HandlerFuture, ResponseFuture, Services, kv, reject};
 use crate::rpc::Rpc;
 
+/// The body of a gRPC request.
+pub(crate) trait RequestBody:
+    HttpBody<Data = Bytes, Error = Status> + Send + Unpin + 'static
+{
+}
+
+impl<B: HttpBody<Data = Bytes, Error = Status> + Send + Unpin + 'static> RequestBody for B {}
+
 /// The result of a fast-path call.
 #[derive(Debug)]
 pub(crate) enum Reply {
@@ -41,9 +49,7 @@ pub(crate) enum Reply {
 /// Handles `Range` on the fast path.
 pub(crate) fn range(
     services: Arc<Services>,
-    request: Box<
-        Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
-    >,
+    request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
     let serve = |caller, range| kv::range(caller, range, false);
     serve_unary(services, Rpc::Range, request, serve)
@@ -52,9 +58,7 @@ pub(crate) fn range(
 /// Handles `Put` on the fast path.
 pub(crate) fn put(
     services: Arc<Services>,
-    request: Box<
-        Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
-    >,
+    request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
     serve_unary(services, Rpc::Put, request, kv::put)
 }
@@ -62,9 +66,7 @@ pub(crate) fn put(
 /// Handles `Txn` on the fast path.
 pub(crate) fn txn(
     services: Arc<Services>,
-    request: Box<
-        Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
-    >,
+    request: Box<Request<impl RequestBody>>,
 ) -> impl Future<Output = Reply> + Send {
     serve_unary(services, Rpc::Txn, request, kv::txn)
 }
@@ -78,7 +80,7 @@ async fn serve_unary<B, Q, A, F>(
     serve: impl FnOnce(Caller, Q) -> F,
 ) -> Reply
 where
-    B: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static,
+    B: RequestBody,
     Q: Fields,
     A: Message + Unpin + 'static,
     F: Future<Output = Result<tonic::Response<A>, Status>>,
@@ -138,10 +140,7 @@ struct ConsumedFrames {
 
 impl ConsumedFrames {
     /// Reconstructs the original body by prepending the consumed frames to `rest`.
-    fn prepend_to(
-        self,
-        rest: impl http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
-    ) -> Body {
+    fn prepend_to(self, rest: impl RequestBody) -> Body {
         let rest = match self.has_ended {
             true => Body::empty(),
             false => Body::new(rest),
@@ -154,7 +153,7 @@ impl ConsumedFrames {
 /// Reads and decodes a body that consists of exactly one uncompressed message of at most
 /// `bytes_max` bytes. For any other body, returns the frames consumed so far.
 async fn read_message<Q: Fields>(
-    body: &mut (impl http_body::Body<Data = Bytes, Error = Status> + Unpin),
+    body: &mut impl RequestBody,
     bytes_max: usize,
 ) -> Result<Q, ConsumedFrames> {
     // Copy the data, because a slice would pin the connection's whole read buffer for the duration
@@ -208,7 +207,7 @@ enum UnaryBody<A> {
     End,
 }
 
-impl<A: Message + Unpin> http_body::Body for UnaryBody<A> {
+impl<A: Message + Unpin> HttpBody for UnaryBody<A> {
     type Data = Bytes;
     type Error = Status;
 
@@ -267,12 +266,8 @@ mod tests {
     async fn wire_format(response: Response<Body>) -> impl PartialEq + std::fmt::Debug {
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap();
-        (
-            head.status,
-            head.headers,
-            body.trailers().cloned(),
-            body.to_bytes(),
-        )
+        let trailers = body.trailers().cloned();
+        (head.status, head.headers, trailers, body.to_bytes())
     }
 
     #[tokio::test]
@@ -326,11 +321,8 @@ mod tests {
                 let direct = match range(Arc::clone(&services), Box::new(request())).await {
                     Reply::Http(response) => response,
                     Reply::Message(framed) => {
-                        let body = body(
-                            &framed,
-                            framed.len(),
-                            Some(Ok(Frame::trailers(trailers(None)))),
-                        );
+                        let ok = Frame::trailers(trailers(None));
+                        let body = body(&framed, framed.len(), Some(Ok(ok)));
                         let head = Response::builder().header(CONTENT_TYPE, "application/grpc");
                         head.body(body).unwrap()
                     }

@@ -20,27 +20,20 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
-use super::admission;
 use super::caller::Caller;
 use super::leader_watch::{ResponseStream, until_leaderless};
-use crate::event_loop::EventLoop;
+use super::{Api, admission};
 use crate::spans::{OperationSpan, TraceContext};
 
-/// The `etcdserverpb.Watch` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Watch {
-    pub(in crate::services) event_loop: EventLoop,
-}
-
 #[async_trait]
-impl watch_server::Watch for Watch {
+impl watch_server::Watch for Api {
     type WatchStream = ResponseStream<pb::WatchResponse>;
 
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let requires_leader = admission::requires_leader(request.metadata().as_ref());
         let spans = WatchSpans {
             trace: TraceContext::of(&request),
@@ -54,11 +47,8 @@ impl watch_server::Watch for Watch {
             pending_auth: None,
             spans,
         };
-        Ok(Response::new(until_leaderless(
-            self.event_loop.state(),
-            requires_leader,
-            watches,
-        )))
+        let responses = until_leaderless(self.state(), requires_leader, watches);
+        Ok(Response::new(responses))
     }
 }
 
@@ -159,9 +149,7 @@ impl WatchSession {
         }
         Ok(())
     }
-}
 
-impl WatchSession {
     /// Returns the next response from the hub. If there is none, registers the waker and returns
     /// `None`.
     fn next_response(&self, context: &Context<'_>) -> Option<pb::WatchResponse> {
@@ -214,20 +202,17 @@ impl Stream for WatchSession {
         if let Err(error) = self.poll_requests(context) {
             return Poll::Ready(Some(Err(error)));
         }
-        match self.next_response(context) {
-            Some(response) => {
-                self.spans.on_response(&response);
-                Poll::Ready(Some(Ok(response)))
-            }
-            None => Poll::Pending,
-        }
+        let Some(response) = self.next_response(context) else {
+            return Poll::Pending;
+        };
+        self.spans.on_response(&response);
+        Poll::Ready(Some(Ok(response)))
     }
 }
 
 impl Drop for WatchSession {
     fn drop(&mut self) {
-        self.caller
-            .event_loop()
-            .watches(|watches| watches.close(self.id));
+        let event_loop = self.caller.event_loop();
+        event_loop.watches(|watches| watches.close(self.id));
     }
 }

@@ -12,26 +12,19 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::{
     InternalWatch, QueueKeyGuard, delete, end_of, enqueue, if_created_at, operation, prefix_of,
-    queue_range, session_lease, to_unknown_status, wait_for_older,
+    queue_head, session_lease, to_unknown_status, wait_for_older,
 };
-use crate::event_loop::EventLoop;
 use crate::services::caller::Caller;
 use crate::services::leader_watch::{ResponseStream, until_leaderless};
-use crate::services::{admission, kv};
-
-/// The `v3electionpb.Election` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Election {
-    pub(in crate::services) event_loop: EventLoop,
-}
+use crate::services::{Api, admission, kv};
 
 #[async_trait]
-impl election_server::Election for Election {
+impl election_server::Election for Api {
     async fn campaign(
         &self,
         request: Request<epb::CampaignRequest>,
     ) -> Result<Response<epb::CampaignResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let result = campaign(&caller, request.into_inner()).await;
         result.map(Response::new).map_err(to_unknown_status)
     }
@@ -40,7 +33,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::ProclaimRequest>,
     ) -> Result<Response<epb::ProclaimResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let epb::ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(missing_leader_field)?;
         let header = proclaim(&caller, &leader, value)
@@ -53,11 +46,10 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::LeaderRequest>,
     ) -> Result<Response<epb::LeaderResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let prefix = prefix_of(&request.into_inner().name);
-        let found = read_leader(&caller, &prefix)
-            .await
-            .map_err(to_unknown_status)?;
+        let found = kv::range_as(&caller, queue_head(&prefix)).await;
+        let found = found.map_err(to_unknown_status)?;
         let kv = found.kvs.into_iter().next();
         let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(epb::LeaderResponse {
@@ -72,7 +64,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let requires_leader = admission::requires_leader(request.metadata().as_ref());
         let observer = Observer {
             caller,
@@ -84,30 +76,22 @@ impl election_server::Election for Election {
             let response = observer.next().await?;
             Some((Ok(response), observer))
         });
-        Ok(Response::new(until_leaderless(
-            self.event_loop.state(),
-            requires_leader,
-            responses,
-        )))
+        let responses = until_leaderless(self.state(), requires_leader, responses);
+        Ok(Response::new(responses))
     }
 
     async fn resign(
         &self,
         request: Request<epb::ResignRequest>,
     ) -> Result<Response<epb::ResignResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
-        let leader = request
-            .into_inner()
-            .leader
-            .ok_or_else(missing_leader_field)?;
+        let caller = self.caller(&request);
+        let epb::ResignRequest { leader } = request.into_inner();
+        let leader = leader.ok_or_else(missing_leader_field)?;
         let delete_key = vec![delete(leader.key.clone())];
         let resign = if_created_at(&leader.key, leader.rev, delete_key, Vec::new());
-        let resigned = kv::txn_as(&caller, resign)
-            .await
-            .map_err(to_unknown_status)?;
-        Ok(Response::new(epb::ResignResponse {
-            header: resigned.header,
-        }))
+        let resigned = kv::txn_as(&caller, resign).await;
+        let header = resigned.map_err(to_unknown_status)?.header;
+        Ok(Response::new(epb::ResignResponse { header }))
     }
 }
 
@@ -162,14 +146,6 @@ async fn proclaim(
     }
 }
 
-async fn read_leader(caller: &Caller, prefix: &Bytes) -> Result<pb::RangeResponse, Status> {
-    let first = pb::RangeRequest {
-        limit: 1,
-        ..queue_range(prefix, pb::range_request::SortOrder::Ascend)
-    };
-    kv::range_as(caller, first).await
-}
-
 /// The state of an `Observe` call, which streams the values proclaimed by an election's successive
 /// leaders.
 struct Observer {
@@ -199,42 +175,35 @@ impl Observer {
             }
             match &mut self.state {
                 ObserverState::NeedsRead => self.read().await?,
-                ObserverState::AwaitingCandidate(watch) => {
-                    let response = watch.next_events().await;
-                    self.on_queue_events(response);
-                }
-                ObserverState::WatchingLeader(watch) => {
-                    let response = watch.next_events().await;
-                    self.on_leader_events(response);
-                }
+                ObserverState::AwaitingCandidate(watch) => match watch.next_events().await {
+                    Some(response) => self.on_queue_events(response),
+                    None => self.state = ObserverState::NeedsRead,
+                },
+                ObserverState::WatchingLeader(watch) => match watch.next_events().await {
+                    Some(response) => self.on_leader_events(response),
+                    None => self.state = ObserverState::NeedsRead,
+                },
             }
         }
     }
 
     async fn read(&mut self) -> Option<()> {
-        let found = read_leader(&self.caller, &self.prefix).await.ok()?;
+        let head = queue_head(&self.prefix);
+        let found = kv::range_as(&self.caller, head).await.ok()?;
         let header = found.header?;
         match found.kvs.into_iter().next() {
             Some(kv) => self.on_leader(header, kv),
             None => {
-                let end = end_of(&self.prefix);
-                let queue = InternalWatch::range(
-                    self.caller.event_loop(),
-                    self.prefix.clone(),
-                    end,
-                    header.revision,
-                );
+                let (start, end) = (self.prefix.clone(), end_of(&self.prefix));
+                let event_loop = self.caller.event_loop();
+                let queue = InternalWatch::range(event_loop, start, end, header.revision);
                 self.state = ObserverState::AwaitingCandidate(queue);
             }
         }
         Some(())
     }
 
-    fn on_queue_events(&mut self, response: Option<pb::WatchResponse>) {
-        let Some(response) = response else {
-            self.state = ObserverState::NeedsRead;
-            return;
-        };
+    fn on_queue_events(&mut self, response: pb::WatchResponse) {
         let puts = |event: &Event| event.r#type() == EventType::Put;
         let first = response.events.into_iter().find(puts);
         if let (Some(kv), Some(header)) = (first.and_then(|event| event.kv), response.header) {
@@ -245,11 +214,8 @@ impl Observer {
 
     /// Queues the new leader's current value and starts watching its key for changes.
     fn on_leader(&mut self, header: pb::ResponseHeader, kv: KeyValue) {
-        let watch = InternalWatch::key(
-            self.caller.event_loop(),
-            kv.key.clone(),
-            header.revision + 1,
-        );
+        let event_loop = self.caller.event_loop();
+        let watch = InternalWatch::key(event_loop, kv.key.clone(), header.revision + 1);
         self.state = ObserverState::WatchingLeader(watch);
         self.pending.push_back(epb::LeaderResponse {
             header: Some(header),
@@ -257,11 +223,7 @@ impl Observer {
         });
     }
 
-    fn on_leader_events(&mut self, response: Option<pb::WatchResponse>) {
-        let Some(response) = response else {
-            self.state = ObserverState::NeedsRead;
-            return;
-        };
+    fn on_leader_events(&mut self, response: pb::WatchResponse) {
         for event in response.events {
             if event.r#type() == EventType::Delete {
                 self.state = ObserverState::NeedsRead;

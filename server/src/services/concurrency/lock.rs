@@ -5,24 +5,19 @@ use quorate_net::grpc::v3lockpb::lock_server;
 use quorate_proto::{etcdserverpb as pb, v3lockpb};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{QueueKeyGuard, enqueue, prefix_of, session_lease, to_unknown_status, wait_for_older};
-use crate::event_loop::EventLoop;
+use super::{
+    QueueKeyGuard, enqueue, prefix_of, session_lease, single_key, to_unknown_status, wait_for_older,
+};
 use crate::services::caller::Caller;
-use crate::services::kv;
-
-/// The `v3lockpb.Lock` gRPC service.
-#[derive(Clone, Debug)]
-pub(crate) struct Lock {
-    pub(in crate::services) event_loop: EventLoop,
-}
+use crate::services::{Api, kv};
 
 #[async_trait]
-impl lock_server::Lock for Lock {
+impl lock_server::Lock for Api {
     async fn lock(
         &self,
         request: Request<v3lockpb::LockRequest>,
     ) -> Result<Response<v3lockpb::LockResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let locked = lock(&caller, request.into_inner()).await;
         locked.map(Response::new).map_err(to_unknown_status)
     }
@@ -31,17 +26,14 @@ impl lock_server::Lock for Lock {
         &self,
         request: Request<v3lockpb::UnlockRequest>,
     ) -> Result<Response<v3lockpb::UnlockResponse>, Status> {
-        let caller = Caller::from_request(&self.event_loop, &request);
+        let caller = self.caller(&request);
         let delete = pb::DeleteRangeRequest {
             key: request.into_inner().key,
             ..Default::default()
         };
-        let deleted = kv::delete_as(&caller, delete)
-            .await
-            .map_err(to_unknown_status)?;
-        Ok(Response::new(v3lockpb::UnlockResponse {
-            header: deleted.header,
-        }))
+        let deleted = kv::delete_as(&caller, delete).await;
+        let header = deleted.map_err(to_unknown_status)?.header;
+        Ok(Response::new(v3lockpb::UnlockResponse { header }))
     }
 }
 
@@ -61,11 +53,7 @@ async fn lock(
     let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
     wait_for_older(caller, &prefix, entry.create_revision).await?;
     // Verify that the key still exists, because its lease may have expired during the wait.
-    let own = pb::RangeRequest {
-        key: entry.key.clone(),
-        ..Default::default()
-    };
-    let found = kv::range_as(caller, own).await?;
+    let found = kv::range_as(caller, single_key(&entry.key)).await?;
     guard.keep();
     if found.kvs.is_empty() {
         return Err(Status::unknown("mutex: session is expired"));

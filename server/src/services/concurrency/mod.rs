@@ -14,15 +14,14 @@ mod lock;
 use bytes::Bytes;
 use quorate_core::auth::Identity;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
 use tonic::Status;
 
-pub(super) use self::election::Election;
 use self::internal_watch::InternalWatch;
-pub(super) use self::lock::Lock;
 use super::caller::Caller;
 use super::propose::propose_detached;
-use super::{kv, lease, mismatch, status};
+use super::{OrStatus as _, kv, lease, mismatch};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 
@@ -73,7 +72,7 @@ struct QueueKeyGuard {
 
 impl QueueKeyGuard {
     async fn new(caller: &Caller, key: Bytes, claim_revision: i64) -> Result<Self, Status> {
-        let identity = caller.identity().await.map_err(|error| status(&error))?;
+        let identity = caller.identity().await.or_status()?;
         Ok(Self {
             event_loop: caller.event_loop().clone(),
             key,
@@ -134,14 +133,7 @@ async fn enqueue(
     value: Bytes,
 ) -> Result<QueueEntry, Status> {
     let key = Bytes::from([prefix, hexadecimal(lease).as_bytes()].concat());
-    let first = pb::RangeRequest {
-        limit: 1,
-        ..queue_range(prefix, pb::range_request::SortOrder::Ascend)
-    };
-    let own = pb::RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    };
+    let (first, own) = (queue_head(prefix), single_key(&key));
     let write = operation(Request::RequestPut(pb::PutRequest {
         key: key.clone(),
         value: value.clone(),
@@ -158,13 +150,13 @@ async fn enqueue(
         let response = kv::txn_as(caller, enter).await?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let is_new = response.succeeded;
-        let mut found = response.responses.into_iter().map(|operation| {
-            let response = operation.response;
-            match response {
+        let mut found = response
+            .responses
+            .into_iter()
+            .map(|operation| match operation.response {
                 Some(pb::response_op::Response::ResponseRange(found)) => found.kvs,
                 _ => Vec::new(),
-            }
-        });
+            });
         let first_created = found
             .next()
             .and_then(|kvs| Some(kvs.first()?.create_revision));
@@ -209,10 +201,9 @@ async fn enqueue(
 /// revision. Returns `false` if the read fails, for example because the revision is compacted.
 async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     let at_creation = pb::RangeRequest {
-        limit: 1,
         revision: created,
         serializable: true,
-        ..queue_range(prefix, pb::range_request::SortOrder::Ascend)
+        ..queue_head(prefix)
     };
     let found = kv::range_as(caller, at_creation).await;
     found.is_ok_and(|found| {
@@ -225,9 +216,9 @@ async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
 async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result<(), Status> {
     loop {
         let predecessor_request = pb::RangeRequest {
-            limit: 1,
+            sort_order: SortOrder::Descend.into(),
             max_create_revision: created - 1,
-            ..queue_range(prefix, pb::range_request::SortOrder::Descend)
+            ..queue_head(prefix)
         };
         let found = kv::range_as(caller, predecessor_request).await?;
         let Some(predecessor) = found.kvs.into_iter().next() else {
@@ -240,13 +231,21 @@ async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result
     }
 }
 
-/// Builds a range request for all keys of a queue, sorted by create revision.
-fn queue_range(prefix: &Bytes, order: pb::range_request::SortOrder) -> pb::RangeRequest {
+/// Builds a request for the oldest key in a queue.
+fn queue_head(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
         range_end: end_of(prefix),
-        sort_order: order.into(),
-        sort_target: pb::range_request::SortTarget::Create.into(),
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..Default::default()
+    }
+}
+
+fn single_key(key: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.clone(),
         ..Default::default()
     }
 }
