@@ -2,6 +2,9 @@
 //!
 //! Verification always uses the configured algorithm, never one chosen by the token. A token is
 //! bound to the auth revision of its login, so any change to users or roles makes all tokens stale.
+//!
+//! This module does not use the `jsonwebtoken` crate because its version 12 has no ES512 and cannot
+//! read SEC1 (`EC PRIVATE KEY`) files, both of which etcd accepts.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -59,7 +62,7 @@ impl Jwt {
 
     fn sign_until(&self, identity: &Identity, expiry: Duration) -> Result<String, IssueError> {
         let header = Header {
-            alg: self.keys.method().name().to_owned(),
+            alg: self.keys.algorithm().to_owned(),
             typ: "JWT".to_owned(),
         };
         let claims = Claims {
@@ -69,10 +72,8 @@ impl Jwt {
         };
         let signing_input = format!("{}.{}", encode_segment(&header), encode_segment(&claims));
         let signature = self.keys.sign(signing_input.as_bytes())?;
-        Ok(format!(
-            "{signing_input}.{}",
-            URL_SAFE_NO_PAD.encode(signature)
-        ))
+        let signature = URL_SAFE_NO_PAD.encode(signature);
+        Ok(format!("{signing_input}.{signature}"))
     }
 
     /// Returns the token's user, or `None` if the token is malformed, is not signed with the
@@ -84,7 +85,7 @@ impl Jwt {
         let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, claims) = signing_input.split_once('.')?;
         let header: Header = decode_segment(header)?;
-        if header.alg != self.keys.method().name() {
+        if header.alg != self.keys.algorithm() {
             return None;
         }
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;

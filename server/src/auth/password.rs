@@ -24,12 +24,15 @@ const QUEUED_MAX: usize = 256;
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 
+/// etcd's error message for a password longer than [`PASSWORD_BYTES_MAX`].
+const PASSWORD_TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
+
 /// Hashes and verifies passwords.
 #[derive(Debug)]
 pub(crate) struct PasswordHasher {
     cost: u32,
     hash_permits: Arc<Semaphore>,
-    queue_permits: Arc<Semaphore>,
+    queue_permits: Semaphore,
 }
 
 impl PasswordHasher {
@@ -37,7 +40,7 @@ impl PasswordHasher {
         Self {
             cost,
             hash_permits: Arc::new(Semaphore::new(Self::max_concurrency())),
-            queue_permits: Arc::new(Semaphore::new(QUEUED_MAX)),
+            queue_permits: Semaphore::new(QUEUED_MAX),
         }
     }
 
@@ -50,9 +53,7 @@ impl PasswordHasher {
     /// Hashes a new password and returns the hash in base64, the form that a Raft entry carries.
     pub(crate) async fn hash(&self, password: String) -> Result<String, RequestError> {
         if password.len() > PASSWORD_BYTES_MAX {
-            return Err(RequestError::Other(
-                "bcrypt: password length exceeds 72 bytes".into(),
-            ));
+            return Err(RequestError::Other(PASSWORD_TOO_LONG.into()));
         }
         let cost = self.cost;
         let salt: [u8; 16] = rand::random();
@@ -104,13 +105,10 @@ impl PasswordHasher {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        let _queue_permit = Arc::clone(&self.queue_permits)
-            .try_acquire_owned()
-            .map_err(|_| RequestError::RequestTooManyRequests)?;
-        let permit = Arc::clone(&self.hash_permits)
-            .acquire_owned()
-            .await
-            .expect("the semaphore is never closed");
+        let queued = self.queue_permits.try_acquire();
+        let _queue_permit = queued.map_err(|_| RequestError::RequestTooManyRequests)?;
+        let permit = Arc::clone(&self.hash_permits).acquire_owned().await;
+        let permit = permit.expect("the semaphore is never closed");
         let run = move || {
             let _permit = permit;
             work()
@@ -155,20 +153,16 @@ mod tests {
         assert!(hash.starts_with(b"$2a$04$"));
         let auth = rules(&hash);
         let identity = passwords().check(auth.rules(), "alice", "pässword").await;
-        assert_eq!(
-            identity.map(|identity| (identity.user, identity.revision)),
-            Ok(("alice".into(), 7))
-        );
+        let Identity { user, revision } = identity.unwrap();
+        assert_eq!((user.as_str(), revision), ("alice", 7));
         for (name, password, error) in [
             ("alice", "passwort", RequestError::AuthFailed),
             ("alice", "", RequestError::AuthFailed),
             ("bob", "pässword", RequestError::AuthFailed),
             ("machine", "x", RequestError::Other(NO_PASSWORD_USER.into())),
         ] {
-            assert_eq!(
-                passwords().check(auth.rules(), name, password).await,
-                Err(error)
-            );
+            let result = passwords().check(auth.rules(), name, password).await;
+            assert_eq!(result, Err(error));
         }
         let off = Auth::default();
         let result = passwords().check(off.rules(), "alice", "pässword").await;
@@ -180,12 +174,8 @@ mod tests {
         // bcrypt.GenerateFromPassword([]byte("allmine"), 10) of golang.org/x/crypto, from its own
         // tests.
         let auth = rules(b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga");
-        assert!(
-            passwords()
-                .check(auth.rules(), "alice", "allmine")
-                .await
-                .is_ok()
-        );
+        let result = passwords().check(auth.rules(), "alice", "allmine").await;
+        assert!(result.is_ok());
         let damaged = rules(b"\xff");
         let result = passwords().check(damaged.rules(), "alice", "allmine").await;
         assert_eq!(result, Err(RequestError::AuthFailed));
@@ -195,24 +185,17 @@ mod tests {
     async fn long_passwords_are_rejected_instead_of_truncated() {
         assert!(passwords().hash("x".repeat(72)).await.is_ok());
         let result = passwords().hash("x".repeat(73)).await;
-        assert_eq!(
-            result,
-            Err(RequestError::Other(
-                "bcrypt: password length exceeds 72 bytes".into()
-            ))
-        );
+        let expected = "bcrypt: password length exceeds 72 bytes";
+        assert_eq!(result, Err(RequestError::Other(expected.into())));
     }
 
     #[tokio::test]
     async fn full_queue_rejects_requests() {
         let passwords = passwords();
-        let permits = Arc::clone(&passwords.queue_permits)
-            .try_acquire_many_owned(QUEUED_MAX as u32)
-            .unwrap();
-        assert_eq!(
-            passwords.hash("x".into()).await,
-            Err(RequestError::RequestTooManyRequests)
-        );
+        let permits = passwords.queue_permits.try_acquire_many(QUEUED_MAX as u32);
+        assert!(permits.is_ok());
+        let result = passwords.hash("x".into()).await;
+        assert_eq!(result, Err(RequestError::RequestTooManyRequests));
         drop(permits);
         assert!(passwords.hash("x".into()).await.is_ok());
     }

@@ -9,8 +9,8 @@ use std::fmt;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
-    self, EcdsaKeyPair, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, Ed25519KeyPair,
-    KeyPair as _, RsaEncoding, RsaKeyPair, RsaParameters, UnparsedPublicKey, VerificationAlgorithm,
+    self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, RsaEncoding,
+    RsaKeyPair, RsaParameters, UnparsedPublicKey, VerificationAlgorithm,
 };
 use quorate_net::text;
 use rustls_pki_types::pem::PemObject as _;
@@ -19,9 +19,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use super::IssueError;
 
 /// A JWT signing algorithm, such as `RS256`.
-#[derive(Clone, Copy)]
 pub(super) struct Method {
-    name: &'static str,
+    name: String,
     family: Family,
 }
 
@@ -29,10 +28,7 @@ pub(super) struct Method {
 enum Family {
     Hmac(hmac::Algorithm),
     Rsa(&'static dyn RsaEncoding, &'static RsaParameters),
-    Ecdsa(
-        &'static EcdsaSigningAlgorithm,
-        &'static EcdsaVerificationAlgorithm,
-    ),
+    Ecdsa(&'static EcdsaSigningAlgorithm),
     Ed25519,
 }
 
@@ -70,84 +66,25 @@ impl Method {
     /// Returns the signing method with the given JWT algorithm name.
     pub(super) fn from_name(name: &str) -> Option<Self> {
         use Family::{Ecdsa, Ed25519, Hmac, Rsa};
-        let methods = [
-            ("HS256", Hmac(hmac::HMAC_SHA256)),
-            ("HS384", Hmac(hmac::HMAC_SHA384)),
-            ("HS512", Hmac(hmac::HMAC_SHA512)),
-            (
-                "RS256",
-                Rsa(
-                    &signature::RSA_PKCS1_SHA256,
-                    &signature::RSA_PKCS1_2048_8192_SHA256,
-                ),
-            ),
-            (
-                "RS384",
-                Rsa(
-                    &signature::RSA_PKCS1_SHA384,
-                    &signature::RSA_PKCS1_2048_8192_SHA384,
-                ),
-            ),
-            (
-                "RS512",
-                Rsa(
-                    &signature::RSA_PKCS1_SHA512,
-                    &signature::RSA_PKCS1_2048_8192_SHA512,
-                ),
-            ),
-            (
-                "PS256",
-                Rsa(
-                    &signature::RSA_PSS_SHA256,
-                    &signature::RSA_PSS_2048_8192_SHA256,
-                ),
-            ),
-            (
-                "PS384",
-                Rsa(
-                    &signature::RSA_PSS_SHA384,
-                    &signature::RSA_PSS_2048_8192_SHA384,
-                ),
-            ),
-            (
-                "PS512",
-                Rsa(
-                    &signature::RSA_PSS_SHA512,
-                    &signature::RSA_PSS_2048_8192_SHA512,
-                ),
-            ),
-            (
-                "ES256",
-                Ecdsa(
-                    &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
-                    &signature::ECDSA_P256_SHA256_FIXED,
-                ),
-            ),
-            (
-                "ES384",
-                Ecdsa(
-                    &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
-                    &signature::ECDSA_P384_SHA384_FIXED,
-                ),
-            ),
-            (
-                "ES512",
-                Ecdsa(
-                    &signature::ECDSA_P521_SHA512_FIXED_SIGNING,
-                    &signature::ECDSA_P521_SHA512_FIXED,
-                ),
-            ),
-            ("EdDSA", Ed25519),
-        ];
-        methods
-            .into_iter()
-            .find(|(known, _)| *known == name)
-            .map(|(name, family)| Self { name, family })
-    }
-
-    /// Returns the name used in a token's `alg` header.
-    pub(super) fn name(&self) -> &'static str {
-        self.name
+        use signature::*;
+        let family = match name {
+            "HS256" => Hmac(hmac::HMAC_SHA256),
+            "HS384" => Hmac(hmac::HMAC_SHA384),
+            "HS512" => Hmac(hmac::HMAC_SHA512),
+            "RS256" => Rsa(&RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => Rsa(&RSA_PKCS1_SHA384, &RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => Rsa(&RSA_PKCS1_SHA512, &RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => Rsa(&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
+            "PS384" => Rsa(&RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
+            "PS512" => Rsa(&RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
+            "ES256" => Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING),
+            "ES384" => Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING),
+            "ES512" => Ecdsa(&ECDSA_P521_SHA512_FIXED_SIGNING),
+            "EdDSA" => Ed25519,
+            _ => return None,
+        };
+        let name = name.to_owned();
+        Some(Self { name, family })
     }
 }
 
@@ -159,17 +96,19 @@ impl Keys {
         private: Option<&[u8]>,
     ) -> Result<Self, KeyError> {
         let private = private.filter(|pem| !pem.is_empty());
-        let private = private.map(|pem| load_private(method, pem)).transpose()?;
+        let private = private
+            .map(|pem| load_private(method.family, pem))
+            .transpose()?;
         let public = public.filter(|pem| !pem.is_empty());
-        let public = public.map(|pem| load_public(method, pem)).transpose()?;
-        let derived_public = private.as_ref().map(PrivateKey::public);
-        let public = match (public, derived_public) {
-            (Some(public), Some(derived_public))
-                if public != derived_public && !derived_public.is_empty() =>
-            {
+        let public = public
+            .map(|pem| load_public(method.family, pem))
+            .transpose()?;
+        let derived = private.as_ref().map(PrivateKey::public);
+        let public = match (public, derived) {
+            (Some(public), Some(derived)) if public != derived && !derived.is_empty() => {
                 return Err(KeyError::Mismatch);
             }
-            (_, Some(derived_public)) => derived_public,
+            (_, Some(derived)) => derived,
             (Some(public), None) => public,
             (None, None) => return Err(KeyError::Missing),
         };
@@ -183,8 +122,9 @@ impl Keys {
         })
     }
 
-    pub(super) fn method(&self) -> Method {
-        self.method
+    /// Returns the name used in a token's `alg` header.
+    pub(super) fn algorithm(&self) -> &str {
+        &self.method.name
     }
 
     pub(super) fn sign(&self, text: &[u8]) -> Result<Vec<u8>, IssueError> {
@@ -215,7 +155,8 @@ impl Keys {
                 }
                 (Family::Hmac(_), _) => unreachable!("loading HMAC keys requires a secret"),
                 (Family::Rsa(_, parameters), _) => parameters,
-                (Family::Ecdsa(_, algorithm), _) => algorithm,
+                // A signing algorithm dereferences to its verification algorithm.
+                (Family::Ecdsa(algorithm), _) => &**algorithm,
                 (Family::Ed25519, _) => &signature::ED25519,
             };
         UnparsedPublicKey::new(algorithm, &self.public)
@@ -235,22 +176,22 @@ impl PrivateKey {
     }
 }
 
-fn load_private(method: Method, pem: &[u8]) -> Result<PrivateKey, KeyError> {
+fn load_private(family: Family, pem: &[u8]) -> Result<PrivateKey, KeyError> {
     let unreadable =
         |reason: &dyn fmt::Display| KeyError::Unreadable("private", reason.to_string());
-    if let Family::Hmac(algorithm) = method.family {
+    if let Family::Hmac(algorithm) = family {
         return Ok(PrivateKey::Hmac(hmac::Key::new(algorithm, pem)));
     }
     let key =
         PrivateKeyDer::from_pem_slice(&text::for_pem(pem)).map_err(|error| unreadable(&error))?;
     let der = key.secret_der();
-    match method.family {
+    match family {
         Family::Rsa(..) => match &key {
             PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(der),
             _ => RsaKeyPair::from_pkcs8(der),
         }
         .map(PrivateKey::Rsa),
-        Family::Ecdsa(algorithm, _) => {
+        Family::Ecdsa(algorithm) => {
             EcdsaKeyPair::from_private_key_der(algorithm, der).map(PrivateKey::Ecdsa)
         }
         Family::Ed25519 => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(PrivateKey::Ed25519),
@@ -259,8 +200,8 @@ fn load_private(method: Method, pem: &[u8]) -> Result<PrivateKey, KeyError> {
     .map_err(|error| unreadable(&error))
 }
 
-fn load_public(method: Method, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
-    if matches!(method.family, Family::Hmac(_)) {
+fn load_public(family: Family, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
+    if matches!(family, Family::Hmac(_)) {
         return Ok(Vec::new());
     }
     let unreadable = |reason: String| KeyError::Unreadable("public", reason);
@@ -269,7 +210,7 @@ fn load_public(method: Method, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
         SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(|error| unreadable(error.to_string()));
     let info = match info {
         // As in etcd, an RSA or ECDSA public key may also be given as a certificate.
-        Err(no_key) if matches!(method.family, Family::Rsa(..) | Family::Ecdsa(..)) => {
+        Err(no_key) if matches!(family, Family::Rsa(..) | Family::Ecdsa(..)) => {
             let certificate = CertificateDer::from_pem_slice(pem).map_err(|_| no_key)?;
             let info = key_in_certificate(&certificate).map(<[u8]>::to_vec);
             info.ok_or_else(|| unreadable("the file is not a valid certificate".into()))?
@@ -314,21 +255,12 @@ fn read_der(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         0x00..=0x7f => (usize::from(*first), rest),
         0x81 => (usize::from(*rest.first()?), &rest[1..]),
         0x82 => {
-            let (length, rest) = rest.split_at_checked(2)?;
-            (
-                usize::from(u16::from_be_bytes([length[0], length[1]])),
-                rest,
-            )
+            let (length, rest) = rest.split_first_chunk()?;
+            (usize::from(u16::from_be_bytes(*length)), rest)
         }
         _ => return None,
     };
     rest.split_at_checked(length)
-}
-
-impl fmt::Debug for Method {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name)
-    }
 }
 
 /// Omits the key material, so that it never reaches logs.
@@ -336,7 +268,7 @@ impl fmt::Debug for Keys {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_struct("Keys")
-            .field("method", &self.method)
+            .field("method", &format_args!("{}", self.algorithm()))
             .field("signs", &self.private.is_some())
             .finish_non_exhaustive()
     }
