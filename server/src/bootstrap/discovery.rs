@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_core::types::MemberId;
 use quorate_net::client::{self, Client, ClientError, Endpoint, EndpointError, Security};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
 use tracing::{info, warn};
 
 use crate::config::{Discovery, parse_cluster};
@@ -133,6 +134,11 @@ impl Registry {
         format!("{}/members/", self.prefix)
     }
 
+    /// Returns the start and the exclusive end of the member keys. `0` is the byte after `/`.
+    fn members_range(&self) -> (String, String) {
+        (self.members_prefix(), format!("{}/members0", self.prefix))
+    }
+
     fn own_key(&self) -> String {
         format!("{}{}", self.members_prefix(), self.member_id)
     }
@@ -140,28 +146,24 @@ impl Registry {
     /// Reads the cluster size and the registered members, retrying until the service responds.
     async fn fetch_state(&self) -> Result<RegistryState, DiscoveryError> {
         let size_key = format!("{}/_config/size", self.prefix);
-        let size = self.read(size_key, Vec::new()).await;
+        let size = self.read(size_key, String::new()).await;
         let [size] = &size.kvs[..] else {
             return Err(DiscoveryError::SizeNotFound);
         };
         let size = parse_size(&size.value).ok_or(DiscoveryError::BadSize)?;
-        let prefix = self.members_prefix();
-        let mut end = prefix.clone().into_bytes();
-        *end.last_mut().expect("the prefix ends with a slash") += 1;
+        let (prefix, end) = self.members_range();
         let response = self.read(prefix, end).await;
         parse_registry(size, &response, &self.own_key())
     }
 
-    async fn read(&self, key: String, range_end: Vec<u8>) -> pb::RangeResponse {
+    async fn read(&self, key: String, range_end: String) -> pb::RangeResponse {
         let request = pb::RangeRequest {
             key: key.into(),
             range_end: range_end.into(),
             ..pb::RangeRequest::default()
         };
-        retry_with_backoff("cluster status check", async || {
-            self.client.range(request.clone()).await
-        })
-        .await
+        let read = async || self.client.range(request.clone()).await;
+        retry_with_backoff("cluster status check", read).await
     }
 
     async fn register(&self, entry: &str) {
@@ -171,10 +173,8 @@ impl Registry {
             ..pb::PutRequest::default()
         };
         // Retrying is safe, because only the key's create revision determines the order.
-        retry_with_backoff("register member itself", async || {
-            self.client.put(request.clone()).await
-        })
-        .await;
+        let put = async || self.client.put(request.clone()).await;
+        retry_with_backoff("register member itself", put).await;
         info!(
             "memberKey" = self.own_key(),
             "memberInfo" = entry,
@@ -185,9 +185,7 @@ impl Registry {
     /// Blocks until a member key changes at or after `revision`. Also returns if the watch fails,
     /// so the caller must read the registry again.
     async fn wait_for_change(&self, revision: i64) {
-        let prefix = self.members_prefix();
-        let mut end = prefix.clone().into_bytes();
-        *end.last_mut().expect("the prefix ends with a slash") += 1;
+        let (prefix, end) = self.members_range();
         let mut watches = self.client.watches();
         let request = pb::WatchCreateRequest {
             key: prefix.into(),
@@ -261,9 +259,7 @@ fn parse_registry(
 
 /// Returns a registration's create revision, key and value. Logs a warning and returns `None` if
 /// the value is malformed.
-fn parse_registration(
-    registered: &quorate_proto::mvccpb::KeyValue,
-) -> Option<(i64, &[u8], String)> {
+fn parse_registration(registered: &KeyValue) -> Option<(i64, &[u8], String)> {
     let entry = String::from_utf8_lossy(&registered.value).trim().to_owned();
     if !entry.contains('=') {
         let key = String::from_utf8_lossy(&registered.key);
@@ -282,13 +278,11 @@ mod tests {
     use super::*;
 
     fn registered(members: &[(&'static str, &'static str, i64)]) -> pb::RangeResponse {
-        let kv = |&(key, value, created): &(&'static str, &'static str, i64)| {
-            quorate_proto::mvccpb::KeyValue {
-                key: key.into(),
-                value: value.into(),
-                create_revision: created,
-                ..Default::default()
-            }
+        let kv = |&(key, value, created): &(&'static str, &'static str, i64)| KeyValue {
+            key: key.into(),
+            value: value.into(),
+            create_revision: created,
+            ..Default::default()
         };
         pb::RangeResponse {
             kvs: members.iter().map(kv).collect(),

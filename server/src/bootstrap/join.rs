@@ -5,6 +5,7 @@
 
 use futures_util::future::join_all;
 use quorate_core::disk::Disk;
+use quorate_core::member::version::major_minor;
 use quorate_core::node::Recovered;
 use quorate_core::replica::EmptyDisk;
 use quorate_core::types::{ClusterId, MemberId};
@@ -14,7 +15,7 @@ use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
 use super::{BootstrapError, BootstrapState, lease_config};
-use crate::config::{Config, ETCD_VERSION, Url, resolve};
+use crate::config::{Config, ETCD_VERSION, Url, resolve, texts};
 
 /// The oldest cluster version that this member can join. The newest is its own version.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
@@ -23,11 +24,11 @@ const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 /// empty WAL.
 pub(super) async fn join<D: Disk + Clone>(
     config: &Config,
-    wire: &TransportConfig,
-    vacant: EmptyDisk<D>,
+    transport: &TransportConfig,
+    empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let listed = config.check_join()?;
-    let client = PeerClient::new(wire);
+    let client = PeerClient::new(transport);
     let others = listed.iter().filter(|(name, _)| **name != config.name);
     let endpoints: Vec<_> = others
         .flat_map(|(_, urls)| urls)
@@ -46,7 +47,7 @@ pub(super) async fn join<D: Disk + Clone>(
         cluster = %format_args!("{:x}", cluster.0),
         "joining a running cluster"
     );
-    let replica = vacant.begin(metadata)?;
+    let replica = empty.begin(metadata)?;
     let recovered = Recovered::joining(lease_config(config));
     Ok(BootstrapState::new(recovered, replica))
 }
@@ -63,7 +64,7 @@ async fn running_members(
             Err(error) => warn!(%endpoint, %error, "failed to get cluster response"),
         }
     }
-    Err(BootstrapError::NobodyKnown)
+    Err(BootstrapError::NoMemberList)
 }
 
 /// Returns this member's ID. The members in `--initial-cluster` must match the running members one
@@ -76,7 +77,7 @@ fn find_local_id(
     let mismatch = |reason: String| {
         let urls = running.iter().map(|member| member.peer_urls.join(","));
         let running = urls.collect::<Vec<_>>().join(" ");
-        BootstrapError::OtherMembers { running, reason }
+        BootstrapError::MemberMismatch { running, reason }
     };
     if listed.len() != running.len() {
         return Err(mismatch("member count is unequal".to_owned()));
@@ -88,11 +89,8 @@ fn find_local_id(
             .iter()
             .position(|member| has_peer_urls(urls, member));
         let Some(index) = index else {
-            let urls = urls.iter().map(ToString::to_string).collect::<Vec<_>>();
-            let reason = format!(
-                "unmatched member while checking PeerURLs ({})",
-                urls.join(",")
-            );
+            let urls = texts(urls).join(",");
+            let reason = format!("unmatched member while checking PeerURLs ({urls})");
             return Err(mismatch(reason));
         };
         let member = unmatched.swap_remove(index);
@@ -109,12 +107,12 @@ fn has_peer_urls(urls: &[Url], member: &pb::Member) -> bool {
     let Ok(theirs) = theirs.collect::<Result<Vec<_>, _>>() else {
         return false;
     };
-    let texts = |urls: &[Url]| {
-        let mut texts: Vec<_> = urls.iter().map(ToString::to_string).collect();
+    let sorted = |urls: &[Url]| {
+        let mut texts = texts(urls);
         texts.sort_unstable();
         texts
     };
-    if texts(urls) == texts(&theirs) {
+    if sorted(urls) == sorted(&theirs) {
         return true;
     }
     let resolved = |urls: &[Url]| {
@@ -140,11 +138,8 @@ async fn check_versions(
 ) -> Result<(), BootstrapError> {
     let others = running.iter().filter(|member| member.id != local.0);
     let requests = others.map(|member| async move {
-        for endpoint in member
-            .peer_urls
-            .iter()
-            .filter_map(|url| Endpoint::parse(url).ok())
-        {
+        let urls = member.peer_urls.iter();
+        for endpoint in urls.filter_map(|url| Endpoint::parse(url).ok()) {
             if let Ok(versions) = client.versions(&endpoint).await {
                 return Some(versions);
             }
@@ -158,22 +153,11 @@ async fn check_versions(
             Some(version) <= major_minor(ETCD_VERSION) && version >= CLUSTER_VERSION_MIN
         })
     };
-    if known.is_empty()
-        || !known
-            .iter()
-            .all(|versions| is_compatible(&versions.cluster))
-    {
+    let is_incompatible = known.iter().any(|peer| !is_compatible(&peer.cluster));
+    if known.is_empty() || is_incompatible {
         return Err(BootstrapError::Incompatible);
     }
     Ok(())
-}
-
-fn major_minor(version: &str) -> Option<(u64, u64)> {
-    let mut parts = version.split('.').map(str::parse);
-    match (parts.next(), parts.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => Some((major, minor)),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

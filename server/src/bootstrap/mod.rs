@@ -21,7 +21,6 @@ mod prefetch;
 #[cfg(not(madsim))]
 mod srv;
 
-use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
@@ -44,7 +43,7 @@ pub(crate) use discovery::DiscoveryError;
 #[cfg(not(madsim))]
 pub(crate) use srv::discover_by_srv;
 
-use crate::config::{Config, ConfigError, parse_cluster};
+use crate::config::{Config, ConfigError, has_duplicate_url, parse_cluster};
 use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, StartupProgress};
@@ -107,7 +106,7 @@ pub enum BootstrapError {
         "member/wal has no entries, but it was created for a different member or cluster than the \
          flags specify; delete the data directory and start again"
     )]
-    BegunForAnother,
+    ForeignWal,
     /// The discovery service did not provide the initial members.
     #[error("failed to join discovery cluster ({0})")]
     Discovery(#[from] DiscoveryError),
@@ -116,15 +115,15 @@ pub enum BootstrapError {
     Dns(String),
     /// Two discovered members have the same peer URL.
     #[error("discovery cluster {0} has duplicate url")]
-    DiscoveredTwice(String),
+    DuplicateUrl(String),
     /// No member of the cluster to join returned a member list.
     #[error(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
     )]
-    NobodyKnown,
+    NoMemberList,
     /// The members of the running cluster differ from `--initial-cluster`.
     #[error("error validating peerURLs {running}: {reason}")]
-    OtherMembers {
+    MemberMismatch {
         /// The peer URLs of the running members.
         running: String,
         /// A description of the mismatch.
@@ -139,7 +138,7 @@ pub enum BootstrapError {
 /// cluster.
 pub(crate) async fn open_or_create<D: SharedDisk>(
     config: &Config,
-    wire: &TransportConfig,
+    transport: &TransportConfig,
     disk: D,
     log: wal::Options,
     start: &StartupProgress,
@@ -153,10 +152,10 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,
     });
     match opened {
-        Opened::Empty(vacant) if config.joins_existing_cluster => {
-            join::join(config, wire, vacant).await
+        Opened::Empty(empty) if config.joins_existing_cluster => {
+            join::join(config, transport, empty).await
         }
-        Opened::Empty(vacant) => create_cluster(config, wire, vacant).await,
+        Opened::Empty(empty) => create_cluster(config, transport, empty).await,
         Opened::Begun(existing) => {
             log_recovery(config, &existing);
             resume_bootstrap(config, existing).await
@@ -216,7 +215,7 @@ async fn resume_bootstrap<D: Disk>(
     } else {
         let (members, local) = initial_members(config).await?;
         if local != replica.metadata() {
-            return Err(BootstrapError::BegunForAnother);
+            return Err(BootstrapError::ForeignWal);
         }
         warn!(
             "the previous bootstrap was interrupted before it wrote any entries; bootstrapping \
@@ -297,14 +296,14 @@ pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
 
 async fn create_cluster<D: Disk + Clone>(
     config: &Config,
-    wire: &TransportConfig,
-    vacant: EmptyDisk<D>,
+    transport: &TransportConfig,
+    empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let (members, metadata) = initial_members(config).await?;
-    if is_already_bootstrapped(wire, &members, metadata.member).await {
+    if is_already_bootstrapped(transport, &members, metadata.member).await {
         return Err(BootstrapError::AlreadyBootstrapped(metadata.member));
     }
-    let replica = vacant.begin(metadata)?;
+    let replica = empty.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
     Ok(BootstrapState::new(recovered, replica))
 }
@@ -324,13 +323,8 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     let initial_cluster =
         discovered.inspect_err(|error| lines::discovery_failed(discovery, error))?;
     let urls = parse_cluster(&initial_cluster).map_err(|_| DiscoveryError::InvalidUrl)?;
-    let mut seen = BTreeSet::new();
-    if !urls
-        .values()
-        .flatten()
-        .all(|url| seen.insert(url.to_string()))
-    {
-        return Err(BootstrapError::DiscoveredTwice(initial_cluster));
+    if has_duplicate_url(&urls) {
+        return Err(BootstrapError::DuplicateUrl(initial_cluster));
     }
     let discovered = Config {
         initial_cluster,
@@ -342,11 +336,11 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
 /// Whether a peer reports that this member has run before. Such a member may have voted, so it must
 /// not start with an empty WAL.
 async fn is_already_bootstrapped(
-    wire: &TransportConfig,
+    transport: &TransportConfig,
     members: &[MemberRecord],
     local: MemberId,
 ) -> bool {
-    let client = PeerClient::new(wire);
+    let client = PeerClient::new(transport);
     let others = members.iter().filter(|member| member.id != local);
     let endpoints: Vec<_> = others
         .flat_map(|member| &member.peer_urls)

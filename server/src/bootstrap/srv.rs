@@ -35,18 +35,18 @@ async fn resolve_initial_cluster(
     by_dns: &SrvDiscovery,
     resolver: &SrvResolver,
 ) -> Result<Config, BootstrapError> {
-    let discover = find(config, by_dns, resolver).await;
-    if !discover.errors.is_empty() {
-        let error = discover.errors.join("\n");
+    let results = find(config, by_dns, resolver).await;
+    if !results.errors.is_empty() {
+        let error = results.errors.join("\n");
         warn!(error, "failed to resolve during SRV discovery");
-        if discover.entries.is_empty() {
+        if results.entries.is_empty() {
             return Err(BootstrapError::Dns(error));
         }
     }
-    for node in &discover.entries {
+    for node in &results.entries {
         info!(node, "got bootstrap from DNS for etcd-server");
     }
-    let initial_cluster = discover.entries.join(",");
+    let initial_cluster = results.entries.join(",");
     let is_listed = parse_cluster(&initial_cluster)
         .is_ok_and(|members| members.contains_key(config.name.as_str()));
     if !is_listed {
@@ -76,7 +76,7 @@ struct SrvResults {
 }
 
 async fn find(config: &Config, by_dns: &SrvDiscovery, resolver: &SrvResolver) -> SrvResults {
-    let mut discover = SrvResults::default();
+    let mut results = SrvResults::default();
     for (is_tls, scheme, base) in [
         (true, "https", "etcd-server-ssl"),
         (false, "http", "etcd-server"),
@@ -89,11 +89,11 @@ async fn find(config: &Config, by_dns: &SrvDiscovery, resolver: &SrvResolver) ->
         };
         let error = match search.entries(resolver, &by_dns.domain).await {
             Ok(entries) => {
-                discover.entries.extend(entries);
+                results.entries.extend(entries);
                 String::new()
             }
             Err(error) => {
-                discover.errors.push(error.clone());
+                results.errors.push(error.clone());
                 error
             }
         };
@@ -103,12 +103,12 @@ async fn find(config: &Config, by_dns: &SrvDiscovery, resolver: &SrvResolver) ->
             "server-name" = config.name,
             "discovery-srv" = by_dns.domain,
             "advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
-            "found-cluster" = ?discover.entries,
+            "found-cluster" = ?results.entries,
             error,
             "get cluster for {base} SRV"
         );
     }
-    discover
+    results
 }
 
 /// An SRV lookup for one service name and URL scheme.
@@ -175,9 +175,8 @@ async fn first_address(host: &str, port: u16) -> Result<SocketAddr, String> {
     let addresses: Vec<_> = addresses
         .map_err(|_| format!("lookup {host}: no such host"))?
         .collect();
-    let discover = addresses.iter().find(|address| address.is_ipv4());
-    discover
-        .or_else(|| addresses.first())
+    let ipv4 = addresses.iter().find(|address| address.is_ipv4());
+    ipv4.or_else(|| addresses.first())
         .copied()
         .ok_or_else(|| format!("lookup {host}: no such host"))
 }
@@ -193,17 +192,13 @@ fn with_port(host: &str, port: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Outcome, parse};
+    use crate::config::testing::config;
     use crate::name_server::Zone;
 
     /// Runs SRV discovery for a member `m1` with `flags`, against a local DNS server that serves
     /// `zone`.
     async fn discover(zone: Zone, flags: &str) -> Result<Config, String> {
-        let line = format!("--name m1 --discovery-srv cluster.test {flags}");
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let Outcome::Run(config) = parse(&arguments, &[]) else {
-            panic!("{line}: the flags were rejected");
-        };
+        let config = config(&format!("--name m1 --discovery-srv cluster.test {flags}"));
         let resolver = SrvResolver::at(zone.serve("127.0.0.1:0"));
         let by_dns = config.by_dns.clone().unwrap();
         let resolved = resolve_initial_cluster(&config, &by_dns, &resolver).await;
@@ -234,11 +229,8 @@ mod tests {
         let zone = zone_with_two_members("_etcd-server-blue._tcp.cluster.test.");
         let blue = format!("{ADVERTISE_FLAG} --discovery-srv-name blue");
         let resolved = discover(zone.clone(), &blue).await.unwrap();
-        assert!(
-            resolved
-                .initial_cluster
-                .contains("m1=http://localhost:1111")
-        );
+        let cluster = resolved.initial_cluster;
+        assert!(cluster.contains("m1=http://localhost:1111"), "{cluster}");
         let error = discover(zone, ADVERTISE_FLAG).await.unwrap_err();
         let message = ": no such host\nerror querying DNS SRV records for _etcd-server lookup \
                      _etcd-server._tcp.cluster.test on 127.0.0.1:";
@@ -266,15 +258,13 @@ mod tests {
     async fn discovery_fails_if_the_member_is_unlisted_or_has_another_scheme() {
         let zone = zone_with_two_members("_etcd-server._tcp.cluster.test.");
         let elsewhere = "--initial-advertise-peer-urls http://127.0.0.1:3333";
-        assert_eq!(
-            discover(zone.clone(), elsewhere).await.unwrap_err(),
-            "error setting up initial cluster: cannot find local etcd member \"m1\" in SRV records"
-        );
         let other_scheme = ADVERTISE_FLAG.replace("http", "https");
-        assert_eq!(
-            discover(zone, &other_scheme).await.unwrap_err(),
-            "error setting up initial cluster: cannot find local etcd member \"m1\" in SRV records"
-        );
+        for flags in [elsewhere, &other_scheme] {
+            assert_eq!(
+                discover(zone.clone(), flags).await.unwrap_err(),
+                "error setting up initial cluster: cannot find local etcd member \"m1\" in SRV records"
+            );
+        }
         let alone =
             Zone::default().service("_etcd-server._tcp.cluster.test.", 0, "localhost.", 1111);
         let error = discover(alone, &other_scheme).await.unwrap_err();

@@ -61,27 +61,22 @@ pub(super) struct Checks {
 
 /// Returns the checks for a `/livez` or `/readyz` path, or `None` for any other path.
 pub(super) fn checks_at(path: &str) -> Option<Checks> {
-    let (kind, name) = path
-        .strip_prefix('/')?
-        .split_once('/')
-        .unwrap_or((&path[1..], ""));
+    let path = path.strip_prefix('/')?;
+    let (kind, name) = path.split_once('/').unwrap_or((path, ""));
     let (kind, checks) = match kind {
         "livez" => ("livez", LIVEZ),
         "readyz" => ("readyz", READYZ),
         _ => return None,
     };
-    if path.len() == 1 + kind.len() {
-        return Some(Checks {
-            kind,
-            checks,
-            is_single: false,
-        });
-    }
-    let index = checks.iter().position(|check| check.name() == name)?;
+    let is_single = path != kind;
+    let checks = match is_single {
+        true => std::slice::from_ref(checks.iter().find(|check| check.name() == name)?),
+        false => checks,
+    };
     Some(Checks {
         kind,
-        checks: &checks[index..=index],
-        is_single: true,
+        checks,
+        is_single,
     })
 }
 
@@ -113,11 +108,8 @@ pub(super) async fn check(
     let gauges = member.gauges();
     let mut report = String::new();
     let mut failed = false;
-    for check in checks
-        .checks
-        .iter()
-        .filter(|check| !excluded.iter().any(|name| name == check.name()))
-    {
+    let is_included = |check: &&Check| !excluded.iter().any(|name| name == check.name());
+    for check in checks.checks.iter().filter(is_included) {
         let name = check.name();
         let result = check.run(&gauges, member).await;
         metrics.record_health_check(checks.kind, name, result.is_ok());

@@ -13,6 +13,7 @@
 //! As in etcd, a metrics listener skips every step except routing.
 
 mod compression;
+#[doc(hidden)]
 pub mod gateway;
 mod health;
 #[cfg(not(madsim))]
@@ -33,12 +34,11 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tracing::warn;
 
+use self::gateway::{Gateway, Services};
 use crate::accounting::charge_to_current_client;
+pub use crate::compat::http::*;
 use crate::config::{Config, ETCD_VERSION};
 use crate::metrics::{CONTENT_TYPE, Gauges, Metrics};
-
-use self::gateway::{Gateway, Services};
-pub use crate::compat::http::*;
 
 /// The member state and operations that the HTTP endpoints need.
 pub trait Member {
@@ -142,26 +142,12 @@ impl HttpEndpoints {
             _ if request.method() == Method::OPTIONS => Response::new(Body::default()),
             #[cfg(not(madsim))]
             Some(gateway) if gateway::websocket::is_upgrade_request(&request) => {
-                return self.accept_websocket(gateway, request, services, body_bytes_max);
+                gateway::websocket::accept(gateway, services, request, body_bytes_max)
             }
             Some(gateway) => gateway.handle(services, request, body_bytes_max).await,
             None => error(StatusCode::NOT_FOUND, "404 page not found").map(Body::new),
         };
-        self.add_cors(&request_headers, response.headers_mut());
-        response
-    }
-
-    /// Handles a WebSocket upgrade request. CORS headers are added only if the handshake fails.
-    #[cfg(not(madsim))]
-    fn accept_websocket(
-        &self,
-        gateway: &Gateway,
-        request: Request<Body>,
-        services: &Services,
-        body_bytes_max: usize,
-    ) -> Response<Body> {
-        let request_headers = request.headers().clone();
-        let mut response = gateway::websocket::accept(gateway, services, request, body_bytes_max);
+        // An accepted WebSocket handshake has no CORS headers.
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             self.add_cors(&request_headers, response.headers_mut());
         }
@@ -225,12 +211,8 @@ impl HttpEndpoints {
     }
 
     async fn metrics(&self, request_headers: &HeaderMap, member: &impl Member) -> HttpResponse {
-        let mut response = Response::new(Full::default());
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
         let text = self.render(member.gauges()).await;
-        compression::set_body(response, text, request_headers).await
+        compression::set_body(respond(CONTENT_TYPE, ""), text, request_headers).await
     }
 
     /// Renders the metrics, one request at a time. Rendering takes about a millisecond, so it runs
@@ -265,23 +247,16 @@ impl HttpEndpoints {
         if let Some(limit) = crate::process::file_descriptor_limit() {
             lines.push(format!("\"file_descriptor_limit\": {limit}"));
         }
-        let mut response = Response::new(Full::from(format!("{{\n{}\n}}\n", lines.join(",\n"))));
-        let kind = HeaderValue::from_static("application/json; charset=utf-8");
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        response
+        let body = format!("{{\n{}\n}}\n", lines.join(",\n"));
+        respond("application/json; charset=utf-8", body)
     }
 
     fn add_cors(&self, request_headers: &HeaderMap, response_headers: &mut HeaderMap) {
-        let origin = if allows(&self.shared.cors, WILDCARD) {
-            HeaderValue::from_static(WILDCARD)
-        } else {
-            match request_headers
-                .get(header::ORIGIN)
-                .filter(|origin| allows_value(&self.shared.cors, origin))
-            {
-                Some(origin) => origin.clone(),
-                None => return,
-            }
+        let is_allowed = |origin: &str| allows(&self.shared.cors, origin);
+        let origin = match request_headers.get(header::ORIGIN) {
+            _ if is_allowed(WILDCARD) => HeaderValue::from_static(WILDCARD),
+            Some(origin) if origin.to_str().is_ok_and(is_allowed) => origin.clone(),
+            _ => return,
         };
         let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
@@ -308,11 +283,14 @@ fn version(member: &impl Member) -> HttpResponse {
     let body = format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
     );
-    let mut response = Response::new(Full::from(body));
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
+    respond("application/json", body)
+}
+
+/// Builds a 200 response with the given content type.
+fn respond(content_type: &'static str, body: impl Into<Bytes>) -> HttpResponse {
+    let mut response = Response::new(Full::new(body.into()));
+    let value = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, value);
     response
 }
 
@@ -338,14 +316,8 @@ fn host_name<B>(request: &Request<B>) -> &str {
 
 /// Returns whether the allowlist permits `wanted`. An empty list or `*` permits everything.
 fn allows(list: &[String], wanted: &str) -> bool {
-    list.is_empty()
-        || list
-            .iter()
-            .any(|allowed| allowed == WILDCARD || allowed == wanted)
-}
-
-fn allows_value(list: &[String], wanted: &HeaderValue) -> bool {
-    wanted.to_str().is_ok_and(|wanted| allows(list, wanted))
+    let matches = |allowed: &String| allowed == WILDCARD || allowed == wanted;
+    list.is_empty() || list.iter().any(matches)
 }
 
 /// Returns a 405 response unless the method is GET. All endpoints except `/metrics` accept only

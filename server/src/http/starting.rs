@@ -7,6 +7,7 @@
 use http::StatusCode;
 use quorate_daemon::http_endpoints::{HttpResponse, error, plain};
 
+use super::respond;
 use crate::clock::stopwatch;
 use crate::metrics::{CONTENT_TYPE, render_start};
 use crate::vitals::{STARTUP_STALL_TIMEOUT, Vitals};
@@ -26,14 +27,7 @@ pub(crate) fn handle(vitals: &Vitals, path: &str) -> HttpResponse {
         None => "starting".to_owned(),
     };
     match path {
-        "/metrics" => {
-            let mut response = plain(render_start(vitals));
-            let kind = http::HeaderValue::from_static(CONTENT_TYPE);
-            response
-                .headers_mut()
-                .insert(http::header::CONTENT_TYPE, kind);
-            response
-        }
+        "/metrics" => respond(CONTENT_TYPE, render_start(vitals)),
         "/livez" if stalled_for < STARTUP_STALL_TIMEOUT => plain("ok\n".to_owned()),
         "/health" => {
             let body = format!("{{\"health\":\"false\",\"reason\":\"STARTING: {progress}\"}}");

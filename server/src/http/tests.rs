@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use quorate_core::types::MemberId;
 
 use super::*;
-use crate::config::{FeatureGates, Outcome, parse};
-use crate::metrics::Identity;
+use crate::config::testing::{arguments, config};
 
 /// A `Member` with preset gauges and read result, which counts its linearizable reads.
 struct FakeMember {
@@ -55,57 +55,52 @@ fn with_alarm(alarm: &'static str) -> FakeMember {
 }
 
 fn endpoints_with(flags: &str) -> HttpEndpoints {
-    let arguments: Vec<_> = flags.split_whitespace().map(str::to_owned).collect();
-    let Outcome::Run(config) = parse(&arguments, &[]) else {
-        panic!("{flags}")
-    };
-    let identity = Identity {
-        member: MemberId(1),
-        gates: FeatureGates::default(),
-        extensive: false,
-    };
-    HttpEndpoints::new(
-        &config,
-        Arc::new(Metrics::new(identity)),
-        vec!["quorate".to_owned(), "--name".to_owned()],
-    )
+    let metrics = Arc::new(Metrics::for_test());
+    HttpEndpoints::new(&config(flags), metrics, arguments("quorate --name"))
+}
+
+/// Builds a request from a line such as `GET /health`, followed by one line per header.
+fn request(text: &str) -> Request<()> {
+    let mut lines = text.lines();
+    let (method, path) = lines.next().unwrap().split_once(' ').unwrap();
+    let mut request = Request::builder().method(method).uri(path);
+    for header in lines {
+        let (name, value) = header.split_once(": ").unwrap();
+        request = request.header(name, value);
+    }
+    request.body(()).unwrap()
+}
+
+fn body(response: HttpResponse) -> Bytes {
+    let collected = response.into_body().collect().now_or_never().unwrap();
+    collected.unwrap().to_bytes()
 }
 
 /// Sends a request and formats the response like curl, without the date: status code, sorted
 /// headers, an empty line and the body.
-fn send(
-    endpoints: &HttpEndpoints,
-    listener: ListenerKind,
-    request: Request<()>,
-    member: &FakeMember,
-) -> String {
-    let response =
-        futures_util::FutureExt::now_or_never(endpoints.handle(listener, &request, member))
-            .unwrap();
+fn send(to: &HttpEndpoints, listener: ListenerKind, text: &str, member: &FakeMember) -> String {
+    let response = to.handle(listener, &request(text), member).now_or_never();
+    let response = response.unwrap();
     let mut headers: Vec<_> = response
         .headers()
         .iter()
         .map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()))
         .collect();
     headers.sort();
-    let code = response.status().as_u16();
-    let body = futures_util::FutureExt::now_or_never(response.into_body().collect())
-        .unwrap()
-        .unwrap()
-        .to_bytes();
-    format!(
-        "{code}\n{}\n{}",
-        headers.concat(),
-        std::str::from_utf8(&body).unwrap()
-    )
+    let (code, headers) = (response.status().as_u16(), headers.concat());
+    let body = body(response);
+    format!("{code}\n{headers}\n{}", str::from_utf8(&body).unwrap())
+}
+
+/// Sends a request to the client listener of a healthy member that was started with `flags`.
+fn fetch(flags: &str, text: &str) -> String {
+    let endpoints = endpoints_with(flags);
+    send(&endpoints, ListenerKind::Client, text, &healthy())
 }
 
 fn get(path: &str, member: &FakeMember) -> String {
-    let request = Request::get(path)
-        .header("host", "localhost:2379")
-        .body(())
-        .unwrap();
-    send(&endpoints_with(""), ListenerKind::Client, request, member)
+    let text = format!("GET {path}\nhost: localhost:2379");
+    send(&endpoints_with(""), ListenerKind::Client, &text, member)
 }
 
 const CORS: &str = "access-control-allow-headers: accept, content-type, authorization\n\
@@ -117,39 +112,28 @@ const NOSNIFF: &str = "x-content-type-options: nosniff\n";
 #[test]
 fn health_matches_etcd() {
     let good = format!("200\n{CORS}{PLAIN}\n{{\"health\":\"true\",\"reason\":\"\"}}");
-    let bad = |reason: &str| {
-        format!("503\n{CORS}{PLAIN}{NOSNIFF}\n{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n")
-    };
-    assert_eq!(get("/health", &healthy()), good);
-    assert_eq!(get("/health?serializable=true", &without_leader()), good);
-    assert_eq!(
-        get(
-            "/health?serializable=true&serializable=false",
-            &without_leader()
-        ),
-        good
-    );
-    assert_eq!(get("/health?exclude=NOSPACE", &with_alarm("NOSPACE")), good);
-    assert_eq!(get("/health", &without_leader()), bad("RAFT NO LEADER"));
-    assert_eq!(
-        get("/health?serializable=1", &without_leader()),
-        bad("RAFT NO LEADER")
-    );
-    assert_eq!(get("/health", &with_alarm("NOSPACE")), bad("ALARM NOSPACE"));
-    assert_eq!(
-        get("/health?exclude=NOSPACE", &with_alarm("CORRUPT")),
-        bad("ALARM CORRUPT")
-    );
-    assert_eq!(
-        get("/health?serializable=true", &with_alarm("?")),
-        bad("ALARM UNKNOWN")
-    );
+    for (query, member) in [
+        ("", healthy()),
+        ("?serializable=true", without_leader()),
+        ("?serializable=true&serializable=false", without_leader()),
+        ("?exclude=NOSPACE", with_alarm("NOSPACE")),
+    ] {
+        assert_eq!(get(&format!("/health{query}"), &member), good, "{query}");
+    }
     let mut slow = healthy();
     slow.read = Err("etcdserver: request timed out".to_owned());
-    assert_eq!(
-        get("/health", &slow),
-        bad("RANGE ERROR:etcdserver: request timed out")
-    );
+    for (query, member, reason) in [
+        ("", without_leader(), "RAFT NO LEADER"),
+        ("?serializable=1", without_leader(), "RAFT NO LEADER"),
+        ("", with_alarm("NOSPACE"), "ALARM NOSPACE"),
+        ("?exclude=NOSPACE", with_alarm("CORRUPT"), "ALARM CORRUPT"),
+        ("?serializable=true", with_alarm("?"), "ALARM UNKNOWN"),
+        ("", slow, "RANGE ERROR:etcdserver: request timed out"),
+    ] {
+        let body = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+        let bad = format!("503\n{CORS}{PLAIN}{NOSNIFF}\n{body}");
+        assert_eq!(get(&format!("/health{query}"), &member), bad);
+    }
 }
 
 #[test]
@@ -176,14 +160,9 @@ fn livez_and_readyz_match_etcd() {
     ] {
         assert_eq!(get(path, &member), good("ok\n"), "{path}");
     }
-    assert_eq!(
-        get("/livez?verbose", &member),
-        good("[+]serializable_read ok\nok\n")
-    );
-    assert_eq!(
-        get("/livez/serializable_read?verbose=0", &member),
-        good("[+]serializable_read ok\nok\n")
-    );
+    for path in ["/livez?verbose", "/livez/serializable_read?verbose=0"] {
+        assert_eq!(get(path, &member), good("[+]serializable_read ok\nok\n"));
+    }
     assert_eq!(
         get("/readyz?verbose", &member),
         good(
@@ -199,12 +178,13 @@ fn livez_and_readyz_match_etcd() {
     );
 
     let leaderless = without_leader();
-    assert_eq!(get("/livez", &leaderless), good("ok\n"));
-    assert_eq!(
-        get("/readyz?exclude=linearizable_read", &leaderless),
-        good("ok\n")
-    );
-    assert_eq!(get("/readyz/serializable_read", &leaderless), good("ok\n"));
+    for path in [
+        "/livez",
+        "/readyz?exclude=linearizable_read",
+        "/readyz/serializable_read",
+    ] {
+        assert_eq!(get(path, &leaderless), good("ok\n"), "{path}");
+    }
     assert_eq!(
         get("/readyz", &leaderless),
         bad("[+]data_corruption ok\n[+]serializable_read ok\n\
@@ -228,19 +208,13 @@ fn livez_and_readyz_match_etcd() {
 
 #[test]
 fn version_reports_the_cluster_version() {
-    let json = "content-type: application/json\n";
+    let head = format!("200\n{CORS}content-type: application/json\n");
+    let mut member = healthy();
     let body = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
-    assert_eq!(
-        get("/version", &healthy()),
-        format!("200\n{CORS}{json}\n{body}")
-    );
-    let mut undecided = healthy();
-    undecided.gauges.cluster_version = None;
+    assert_eq!(get("/version", &member), format!("{head}\n{body}"));
+    member.gauges.cluster_version = None;
     let body = r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#;
-    assert_eq!(
-        get("/version", &undecided),
-        format!("200\n{CORS}{json}\n{body}")
-    );
+    assert_eq!(get("/version", &member), format!("{head}\n{body}"));
 }
 
 #[test]
@@ -262,16 +236,8 @@ fn unknown_paths_are_not_found() {
 
 #[test]
 fn endpoints_accept_only_get_and_options() {
-    let (endpoints, member) = (endpoints_with(""), healthy());
-    let fetch = |method: &str, path: &str| {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("host", "a")
-            .body(())
-            .unwrap();
-        send(&endpoints, ListenerKind::Client, request, &member)
-    };
+    let fetch = |method: &str, path: &str| fetch("", &format!("{method} {path}\nhost: a"));
+    let rejected = format!("405\n{CORS}allow: GET\n{PLAIN}{NOSNIFF}\nMethod Not Allowed\n");
     for path in [
         "/health",
         "/version",
@@ -280,12 +246,7 @@ fn endpoints_accept_only_get_and_options() {
         "/debug/vars",
     ] {
         for method in ["POST", "PUT", "HEAD", "DELETE"] {
-            let cors = CORS;
-            assert_eq!(
-                fetch(method, path),
-                format!("405\n{cors}allow: GET\n{PLAIN}{NOSNIFF}\nMethod Not Allowed\n"),
-                "{method} {path}"
-            );
+            assert_eq!(fetch(method, path), rejected, "{method} {path}");
         }
     }
     for path in ["/health", "/nosuch", "/metrics"] {
@@ -296,17 +257,8 @@ fn endpoints_accept_only_get_and_options() {
 
 #[test]
 fn hosts_outside_the_whitelist_are_misdirected() {
-    let (endpoints, member) = (
-        endpoints_with("--host-whitelist=a.example,localhost"),
-        healthy(),
-    );
-    let fetch = |host: &str| {
-        let request = Request::get("/version")
-            .header("host", host)
-            .body(())
-            .unwrap();
-        send(&endpoints, ListenerKind::Client, request, &member)
-    };
+    let flags = "--host-whitelist=a.example,localhost";
+    let fetch = |host: &str| fetch(flags, &format!("GET /version\nhost: {host}"));
     for host in ["a.example", "a.example:99", "localhost:1"] {
         assert!(fetch(host).starts_with("200\n"), "{host}");
     }
@@ -328,21 +280,10 @@ fn hosts_outside_the_whitelist_are_misdirected() {
 
 #[test]
 fn origins_are_echoed_only_when_listed() {
-    let (endpoints, member) = (
-        endpoints_with("--cors=http://o.example:80,http://p.example:1"),
-        healthy(),
-    );
-    let fetch = |origin: &str| {
-        let request = Request::get("/version")
-            .header("host", "a")
-            .header("origin", origin)
-            .body(())
-            .unwrap();
-        send(&endpoints, ListenerKind::Client, request, &member)
-    };
-    assert!(
-        fetch("http://o.example:80").contains("access-control-allow-origin: http://o.example:80\n")
-    );
+    let flags = "--cors=http://o.example:80,http://p.example:1";
+    let fetch = |origin: &str| fetch(flags, &format!("GET /version\nhost: a\norigin: {origin}"));
+    let allowed = "access-control-allow-origin: http://o.example:80\n";
+    assert!(fetch("http://o.example:80").contains(allowed));
     assert!(!fetch("http://q.example:1").contains("access-control"));
 }
 
@@ -350,13 +291,8 @@ fn origins_are_echoed_only_when_listed() {
 fn metrics_listener_serves_only_metrics_and_health() {
     let (endpoints, member) = (endpoints_with("--host-whitelist=a.example"), healthy());
     let fetch = |method: &str, path: &str| {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("host", "b")
-            .body(())
-            .unwrap();
-        send(&endpoints, ListenerKind::Metrics, request, &member)
+        let text = format!("{method} {path}\nhost: b");
+        send(&endpoints, ListenerKind::Metrics, &text, &member)
     };
     let not_found = format!("404\n{PLAIN}{NOSNIFF}\n404 page not found\n");
     for path in ["/", "/version", "/debug/vars"] {
@@ -378,8 +314,8 @@ fn metrics_listener_serves_only_metrics_and_health() {
 fn health_checks_update_metrics() {
     let endpoints = endpoints_with("");
     let fetch = |path: &str, member: &FakeMember| {
-        let request = Request::get(path).header("host", "a").body(()).unwrap();
-        send(&endpoints, ListenerKind::Client, request, member)
+        let text = format!("GET {path}\nhost: a");
+        send(&endpoints, ListenerKind::Client, &text, member)
     };
     fetch("/health", &healthy());
     fetch("/health", &without_leader());
@@ -412,11 +348,7 @@ fn debug_variables_are_json() {
 #[test]
 fn pprof_uses_go_paths_and_rejects_go_runtime_profiles() {
     for flags in ["--enable-pprof", "--log-level=debug"] {
-        let endpoints = endpoints_with(flags);
-        let fetch = |path: &str| {
-            let request = Request::get(path).body(()).unwrap();
-            send(&endpoints, ListenerKind::Client, request, &healthy())
-        };
+        let fetch = |path: &str| fetch(flags, &format!("GET {path}"));
         let index = fetch("/debug/pprof/");
         assert!(index.contains("<a href='profile'>profile</a>"), "{index}");
         assert!(fetch("/debug/pprof").contains("location: /debug/pprof/\n"));
@@ -441,51 +373,30 @@ fn pprof_uses_go_paths_and_rejects_go_runtime_profiles() {
                 "{response}"
             );
         }
-        let request = Request::get("/debug/pprof/").body(()).unwrap();
-        let response = send(&endpoints, ListenerKind::Metrics, request, &healthy());
+        let (endpoints, text) = (endpoints_with(flags), "GET /debug/pprof/");
+        let response = send(&endpoints, ListenerKind::Metrics, text, &healthy());
         assert!(response.starts_with("404"), "{response}");
     }
-    let request = Request::get("/debug/pprof/").body(()).unwrap();
-    let response = send(
-        &endpoints_with(""),
-        ListenerKind::Client,
-        request,
-        &healthy(),
-    );
+    let response = fetch("", "GET /debug/pprof/");
     assert!(response.starts_with("404"), "{response}");
 }
 
 #[tokio::test]
 async fn metrics_are_compressed_on_request() {
-    let endpoints = endpoints_with("");
-    let request = Request::builder()
-        .uri("/metrics")
-        .header("accept-encoding", "gzip")
-        .body(())
-        .unwrap();
-    let response = endpoints
-        .handle(ListenerKind::Metrics, &request, &healthy())
-        .await;
+    let (endpoints, member) = (endpoints_with(""), healthy());
+    let request = request("GET /metrics\naccept-encoding: gzip");
+    let response = endpoints.handle(ListenerKind::Metrics, &request, &member);
+    let response = response.await;
     assert_eq!(response.headers()["content-encoding"], "gzip");
-    let body = response.into_body().collect().await.unwrap().to_bytes();
-    assert!(
-        body.starts_with(&[0x1f, 0x8b]),
-        "the body starts with the gzip magic number"
-    );
+    assert_eq!(body(response)[..2], [0x1f, 0x8b], "the gzip magic number");
 }
 
 #[tokio::test]
 async fn metrics_are_rendered_off_the_io_thread() {
     let (endpoints, member) = (endpoints_with(""), healthy());
-    let request = Request::get("/metrics").body(()).unwrap();
+    let request = request("GET /metrics");
     let mut response = std::pin::pin!(endpoints.handle(ListenerKind::Metrics, &request, &member));
-    assert!(futures_util::FutureExt::now_or_never(response.as_mut()).is_none());
-    let page = response
-        .await
-        .into_body()
-        .collect()
-        .await
-        .unwrap()
-        .to_bytes();
+    assert!(response.as_mut().now_or_never().is_none());
+    let page = body(response.await);
     assert!(String::from_utf8_lossy(&page).contains("\netcd_server_has_leader "));
 }

@@ -50,9 +50,9 @@ pub fn notices(notices: &[Notice]) {
 }
 
 /// Logs why the configuration was rejected. The process exits afterward.
-pub fn refused(refusal: &ConfigRejection, arguments: &[String]) {
-    notices(&refusal.notices);
-    if let Some(variable) = &refusal.shadowed_variable {
+pub fn refused(rejection: &ConfigRejection, arguments: &[String]) {
+    notices(&rejection.notices);
+    if let Some(variable) = &rejection.shadowed_variable {
         error!(
             target: FATAL,
             { "environment-variable" = %variable },
@@ -62,7 +62,7 @@ pub fn refused(refusal: &ConfigRejection, arguments: &[String]) {
         return;
     }
     running(arguments);
-    warn!(error = %refusal.error, "failed to verify flags");
+    warn!(error = %rejection.error, "failed to verify flags");
 }
 
 /// Logs that `--force-new-cluster` is removing all other members.
@@ -274,16 +274,9 @@ pub fn slow_fdatasync(took: Duration) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{LogConfig, Outcome, parse};
+    use crate::config::LogConfig;
+    use crate::config::testing::{config, rejection};
     use quorate_daemon::log::captured::{logged, normalize};
-
-    fn config(line: &str) -> Config {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        match parse(&arguments, &[]) {
-            Outcome::Run(config) => *config,
-            other => panic!("{other:?}"),
-        }
-    }
 
     fn lines(work: impl FnOnce()) -> Vec<String> {
         logged(&LogConfig::default(), work)
@@ -322,24 +315,16 @@ mod tests {
     #[test]
     fn invalid_configuration_logs_arguments_and_reason() {
         let arguments = ["quorate".to_owned(), "foo".to_owned()];
-        let Outcome::Refused(refusal) = parse(&arguments[1..], &[]) else {
-            panic!()
-        };
+        let invalid = rejection("foo", &[]);
         assert_eq!(
-            lines(|| refused(&refusal, &arguments)),
+            lines(|| refused(&invalid, &arguments)),
             [
                 r#"{"level":"info","ts":"TS","caller":"log/lines.rs","msg":"Running: ","args":["quorate","foo"]}"#,
                 r#"{"level":"warn","ts":"TS","caller":"log/lines.rs","msg":"failed to verify flags","error":"\"foo\" is not a valid flag"}"#,
             ]
         );
-        let environment = [
-            ("ETCD_NAME".to_owned(), "a".to_owned()),
-            ("ETCD_X".to_owned(), "1".to_owned()),
-        ];
-        let Outcome::Refused(refusal) = parse(&["--name=b".to_owned()], &environment) else {
-            panic!()
-        };
-        let shadowed = lines(|| refused(&refusal, &arguments));
+        let rejection = rejection("--name=b", &[("ETCD_NAME", "a"), ("ETCD_X", "1")]);
+        let shadowed = lines(|| refused(&rejection, &arguments));
         assert!(
             shadowed[0].starts_with(r#"{"level":"fatal","#)
                 && shadowed[0].ends_with(r#""environment-variable":"ETCD_NAME"}"#)

@@ -4,166 +4,14 @@
 //! The line reports configured values, even for flags that have no effect in Quorate. Only etcd's
 //! fields about its Go build and runtime are omitted.
 
-use std::path::Path;
-
 use serde_json::Value;
 use tracing::info;
 
-use crate::config::{Config, ETCD_VERSION, Url, duration_text, texts};
+use crate::config::{Config, ETCD_VERSION, duration_text, texts};
 use crate::retention::Retention;
 
 /// The v2 deprecation stage that etcd 3.7 reports, regardless of `--v2-deprecation`.
 const V2_DEPRECATION: &str = "write-only";
-
-/// Logs the whole configuration. Called once, before the member starts.
-pub fn starting(config: &Config, member_initialized: bool) {
-    let members: Vec<_> = fields(config, member_initialized)
-        .into_iter()
-        .map(|(name, value)| format!("\"{name}\":{value}"))
-        .collect();
-    let more = format!("{{{}}}", members.join(","));
-    info!(more, "starting an etcd server");
-}
-
-fn fields(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value)> {
-    let mut fields = build_fields();
-    fields.push(("member-initialized", member_initialized.into()));
-    fields.extend(member_fields(config));
-    fields.extend(cluster_fields(config, member_initialized));
-    fields.extend(limit_fields(config));
-    fields.extend(history_fields(config));
-    fields.extend(flag_fields(config, DISCOVERY));
-    fields.extend([
-        (
-            "downgrade-check-interval",
-            config.announced.get("downgrade-check-time"),
-        ),
-        ("max-learners", config.max_learners.into()),
-        ("v2-deprecation", V2_DEPRECATION.into()),
-    ]);
-    fields
-}
-
-fn build_fields() -> Vec<(&'static str, Value)> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    vec![
-        ("quorate-version", env!("CARGO_PKG_VERSION").into()),
-        ("etcd-version", ETCD_VERSION.into()),
-        ("max-cpu-available", cores.into()),
-    ]
-}
-
-fn member_fields(config: &Config) -> Vec<(&'static str, Value)> {
-    let dedicated = config.dedicated_wal_dir.as_deref().map(path);
-    let dedicated = dedicated.unwrap_or_else(|| "".into());
-    let mut fields = vec![
-        ("name", config.name.as_str().into()),
-        ("data-dir", path(&config.data_dir)),
-        ("wal-dir", dedicated.clone()),
-        ("wal-dir-dedicated", dedicated),
-        ("member-dir", path(&config.data_dir.join("member"))),
-        ("force-new-cluster", config.force_new_cluster.into()),
-        (
-            "heartbeat-interval",
-            duration_text(config.heartbeat_interval).into(),
-        ),
-        (
-            "election-timeout",
-            duration_text(config.election_timeout()).into(),
-        ),
-        (
-            "initial-election-tick-advance",
-            config.initial_election_tick_advance.into(),
-        ),
-    ];
-    fields.extend(flag_fields(
-        config,
-        &[
-            "snapshot-count",
-            "max-wals",
-            "max-snapshots",
-            "snapshot-catchup-entries",
-        ],
-    ));
-    fields
-}
-
-/// Returns the URL and bootstrap fields. As in etcd, the initial cluster and its token are blank if
-/// the member already has data.
-fn cluster_fields(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value)> {
-    let unless_initialized = |text: &str| if member_initialized { "" } else { text }.into();
-    let state = if config.joins_existing_cluster {
-        "existing"
-    } else {
-        "new"
-    };
-    let local = config.member_local_address();
-    let local = local.map(|address| address.to_string()).unwrap_or_default();
-    vec![
-        (
-            "initial-advertise-peer-urls",
-            urls(&config.initial_advertise_peer_urls),
-        ),
-        ("listen-peer-urls", urls(&config.listen_peer_urls)),
-        ("advertise-client-urls", urls(&config.advertise_client_urls)),
-        ("listen-client-urls", urls(&config.listen_client_urls)),
-        ("listen-metrics-urls", urls(&config.listen_metrics_urls)),
-        ("local-address", local.into()),
-        ("cors", config.cors.clone().into()),
-        ("host-whitelist", config.host_whitelist.clone().into()),
-        (
-            "initial-cluster",
-            unless_initialized(&config.initial_cluster),
-        ),
-        ("initial-cluster-state", state.into()),
-        (
-            "initial-cluster-token",
-            unless_initialized(&config.initial_cluster_token),
-        ),
-    ]
-}
-
-fn limit_fields(config: &Config) -> Vec<(&'static str, Value)> {
-    vec![
-        ("quota-backend-bytes", config.quota_bytes.into()),
-        ("max-request-bytes", config.max_request_bytes.into()),
-        (
-            "max-concurrent-streams",
-            config.max_concurrent_streams.into(),
-        ),
-        ("pre-vote", config.pre_vote.into()),
-        ("feature-gates", config.gates.to_string().into()),
-    ]
-}
-
-fn history_fields(config: &Config) -> Vec<(&'static str, Value)> {
-    // etcd formats a revision count as a duration in nanoseconds.
-    let retention = match config.retention {
-        Retention::All => "0s".to_owned(),
-        Retention::Time(period) => duration_text(period),
-        Retention::Revisions(count) => format!("{count}ns"),
-    };
-    vec![
-        (
-            "initial-corrupt-check",
-            config.gates.enabled("InitialCorruptCheck").into(),
-        ),
-        (
-            "corrupt-check-time-interval",
-            duration_text(config.corrupt_check_interval).into(),
-        ),
-        (
-            "compact-check-time-interval",
-            duration_text(config.compact_hash_check_interval).into(),
-        ),
-        (
-            "auto-compaction-mode",
-            config.announced.get("auto-compaction-mode"),
-        ),
-        ("auto-compaction-retention", retention.as_str().into()),
-        ("auto-compaction-interval", retention.into()),
-    ]
-}
 
 /// The discovery flags, whose log fields have the same names as the flags.
 const DISCOVERY: &[&str] = &[
@@ -181,23 +29,136 @@ const DISCOVERY: &[&str] = &[
     "discovery-user",
 ];
 
-fn flag_fields(config: &Config, flags: &[&'static str]) -> Vec<(&'static str, Value)> {
-    let named = flags.iter().map(|flag| (*flag, config.announced.get(flag)));
-    named.collect()
+/// Logs the whole configuration. Called once, before the member starts.
+pub fn starting(config: &Config, member_initialized: bool) {
+    let fields = fields(config, member_initialized).0.into_iter();
+    let members: Vec<_> = fields
+        .map(|(name, value)| format!("\"{name}\":{value}"))
+        .collect();
+    let more = format!("{{{}}}", members.join(","));
+    info!(more, "starting an etcd server");
 }
 
-fn path(path: &Path) -> Value {
-    path.display().to_string().into()
+/// Log fields, in the order in which they were added.
+#[derive(Default)]
+struct Fields(Vec<(&'static str, Value)>);
+
+impl Fields {
+    fn add(&mut self, name: &'static str, value: impl Into<Value>) {
+        self.0.push((name, value.into()));
+    }
+
+    /// Adds a field with the name and value of each flag.
+    fn add_flags(&mut self, config: &Config, flags: &[&'static str]) {
+        for flag in flags {
+            self.add(flag, config.announced.get(flag));
+        }
+    }
 }
 
-fn urls(urls: &[Url]) -> Value {
-    texts(urls).into()
+fn fields(config: &Config, member_initialized: bool) -> Fields {
+    let mut out = Fields::default();
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    out.add("quorate-version", env!("CARGO_PKG_VERSION"));
+    out.add("etcd-version", ETCD_VERSION);
+    out.add("max-cpu-available", cpus);
+    out.add("member-initialized", member_initialized);
+    add_member(&mut out, config);
+    add_cluster(&mut out, config, member_initialized);
+    out.add("quota-backend-bytes", config.quota_bytes);
+    out.add("max-request-bytes", config.max_request_bytes);
+    out.add("max-concurrent-streams", config.max_concurrent_streams);
+    out.add("pre-vote", config.pre_vote);
+    out.add("feature-gates", config.gates.to_string());
+    add_checks_and_compaction(&mut out, config);
+    out.add_flags(config, DISCOVERY);
+    let downgrade_check = config.announced.get("downgrade-check-time");
+    out.add("downgrade-check-interval", downgrade_check);
+    out.add("max-learners", config.max_learners);
+    out.add("v2-deprecation", V2_DEPRECATION);
+    out
+}
+
+fn add_member(out: &mut Fields, config: &Config) {
+    let wal_dir = config.dedicated_wal_dir.clone().unwrap_or_default();
+    let member_dir = config.data_dir.join("member");
+    out.add("name", config.name.as_str());
+    out.add("data-dir", config.data_dir.to_string_lossy());
+    out.add("wal-dir", wal_dir.to_string_lossy());
+    out.add("wal-dir-dedicated", wal_dir.to_string_lossy());
+    out.add("member-dir", member_dir.to_string_lossy());
+    out.add("force-new-cluster", config.force_new_cluster);
+    let heartbeat = duration_text(config.heartbeat_interval);
+    out.add("heartbeat-interval", heartbeat);
+    out.add("election-timeout", duration_text(config.election_timeout()));
+    let tick_advance = config.initial_election_tick_advance;
+    out.add("initial-election-tick-advance", tick_advance);
+    out.add_flags(
+        config,
+        &[
+            "snapshot-count",
+            "max-wals",
+            "max-snapshots",
+            "snapshot-catchup-entries",
+        ],
+    );
+}
+
+/// Adds the URL and bootstrap fields. As in etcd, the initial cluster and its token are blank if
+/// the member already has data.
+fn add_cluster(out: &mut Fields, config: &Config, member_initialized: bool) {
+    for (name, urls) in [
+        (
+            "initial-advertise-peer-urls",
+            &config.initial_advertise_peer_urls,
+        ),
+        ("listen-peer-urls", &config.listen_peer_urls),
+        ("advertise-client-urls", &config.advertise_client_urls),
+        ("listen-client-urls", &config.listen_client_urls),
+        ("listen-metrics-urls", &config.listen_metrics_urls),
+    ] {
+        out.add(name, texts(urls));
+    }
+    let local = config.member_local_address().map(|ip| ip.to_string());
+    out.add("local-address", local.unwrap_or_default());
+    out.add("cors", config.cors.clone());
+    out.add("host-whitelist", config.host_whitelist.clone());
+    let (cluster, token) = match member_initialized {
+        true => ("", ""),
+        false => (&*config.initial_cluster, &*config.initial_cluster_token),
+    };
+    let state = match config.joins_existing_cluster {
+        true => "existing",
+        false => "new",
+    };
+    out.add("initial-cluster", cluster);
+    out.add("initial-cluster-state", state);
+    out.add("initial-cluster-token", token);
+}
+
+fn add_checks_and_compaction(out: &mut Fields, config: &Config) {
+    let initial_check = config.gates.enabled("InitialCorruptCheck");
+    let corrupt_check = duration_text(config.corrupt_check_interval);
+    let compact_check = duration_text(config.compact_hash_check_interval);
+    // etcd formats a revision count as a duration in nanoseconds.
+    let retention = match config.retention {
+        Retention::All => "0s".to_owned(),
+        Retention::Time(period) => duration_text(period),
+        Retention::Revisions(count) => format!("{count}ns"),
+    };
+    out.add("initial-corrupt-check", initial_check);
+    out.add("corrupt-check-time-interval", corrupt_check);
+    out.add("compact-check-time-interval", compact_check);
+    out.add_flags(config, &["auto-compaction-mode"]);
+    out.add("auto-compaction-retention", retention.as_str());
+    out.add("auto-compaction-interval", retention);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{LogConfig, Outcome, parse};
+    use crate::config::LogConfig;
+    use crate::config::testing::config;
     use quorate_daemon::log::captured::logged;
 
     /// The fields that etcd 3.7.4 logs, in order.
@@ -216,18 +177,10 @@ mod tests {
     /// The etcd fields that describe its Go build and runtime, which Quorate omits.
     const OMITTED_FIELDS: [&str; 5] = ["git-sha", "go-version", "go-os", "go-arch", "max-cpu-set"];
 
-    fn config(line: &str) -> Config {
-        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        match parse(&arguments, &[]) {
-            Outcome::Run(config) => *config,
-            other => panic!("{other:?}"),
-        }
-    }
-
     #[test]
     fn fields_match_etcd_names_and_order() {
         let fields = fields(&config("--name=m1"), false);
-        let names: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
+        let names: Vec<_> = fields.0.iter().map(|(name, _)| *name).collect();
         let mut expected = vec!["quorate-version"];
         let etcd_fields = ETCD_FIELDS.split_whitespace();
         expected.extend(etcd_fields.filter(|name| !OMITTED_FIELDS.contains(name)));

@@ -27,10 +27,6 @@ fn request<M: prost::Message + Default>(path: &str, json: &str) -> M {
     M::decode(&frame[FRAME_HEADER_BYTES..]).unwrap()
 }
 
-fn parse_error(path: &str, json: &str) -> Status {
-    next_request(&transcoder(path).request, json.as_bytes()).unwrap_err()
-}
-
 fn response(path: &str, message: &impl prost::Message) -> String {
     let bytes = message.encode_to_vec();
     let message = DynamicMessage::decode(transcoder(path).response, bytes.as_slice()).unwrap();
@@ -114,6 +110,7 @@ fn oneof_fields_are_parsed_by_name() {
 
 #[test]
 fn malformed_json_is_an_invalid_argument() {
+    let descriptor = transcoder("/v3/kv/range").request;
     for json in [
         r#"{"key":"@@@"}"#,
         r#"{"limit":"x"}"#,
@@ -122,11 +119,8 @@ fn malformed_json_is_an_invalid_argument() {
         "7",
         "}",
     ] {
-        assert_eq!(
-            parse_error("/v3/kv/range", json).code(),
-            Code::InvalidArgument,
-            "{json}"
-        );
+        let error = next_request(&descriptor, json.as_bytes()).unwrap_err();
+        assert_eq!(error.code(), Code::InvalidArgument, "{json}");
     }
 }
 

@@ -20,7 +20,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Frame;
-use http_body_util::{BodyExt as _, Full, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
@@ -33,6 +33,7 @@ use tonic::body::Body;
 use tracing::debug;
 
 use super::{Gateway, Services};
+use crate::http::respond;
 
 /// The WebSocket protocol version (RFC 6455).
 const VERSION: &str = "13";
@@ -136,11 +137,7 @@ pub(in crate::http) fn accept(
 /// Builds an `Authorization` header from the `token` cookie or the `Bearer` subprotocol, for
 /// clients that cannot set headers. etcd forwards nothing else from the upgrade request.
 fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
-    let text = |name: HeaderName| {
-        request_headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-    };
+    let text = |name: HeaderName| request_headers.get(name)?.to_str().ok();
     let mut cookies = text(header::COOKIE).unwrap_or("").split(';');
     if let Some(token) = cookies.find_map(|cookie| cookie.trim().strip_prefix(COOKIE)) {
         return HeaderValue::try_from(format!("{BEARER} {token}")).ok();
@@ -155,11 +152,9 @@ fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 fn handshake_error(code: StatusCode, text: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::from(text)));
+    let mut response = respond("text/plain; charset=utf-8", text).map(Body::new);
     *response.status_mut() = code;
     let headers = response.headers_mut();
-    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
-    headers.insert(header::CONTENT_TYPE, kind);
     let version = HeaderValue::from_static(VERSION);
     headers.insert(header::SEC_WEBSOCKET_VERSION, version);
     let sniff = HeaderValue::from_static("nosniff");
