@@ -136,15 +136,21 @@ const fn row(
     }
 }
 
-/// Specifies a fault kind without parameters.
+/// Specifies a fault kind without parameters. After the name and the variant, the arguments are the
+/// kind's duration, frequency and `needs_process`.
 macro_rules! plain {
-    ($name:literal, $kind:ident) => {
-        row(
-            $name,
-            |kind| matches!(kind, Kind::$kind),
-            |_| Kind::$kind,
-            |_| Kind::$kind,
-        )
+    ($name:expr, $kind:ident, $duration:ident, $frequency:ident, $needs_process:literal) => {
+        KindSpec {
+            duration: FaultDuration::$duration,
+            frequency: Frequency::$frequency,
+            needs_process: $needs_process,
+            ..row(
+                $name,
+                |kind| matches!(kind, Kind::$kind),
+                |_| Kind::$kind,
+                |_| Kind::$kind,
+            )
+        }
     };
 }
 
@@ -195,36 +201,21 @@ const SIZE: Parameter = Parameter {
 
 /// The specifications of all fault kinds.
 pub(crate) const KIND_SPECS: &[KindSpec] = &[
+    plain!("crash", Crash, Downtime, Normal, true),
+    plain!("power-loss", PowerLoss, Downtime, Normal, true),
     KindSpec {
-        duration: FaultDuration::Downtime,
-        ..plain!("crash", Crash)
-    },
-    KindSpec {
-        duration: FaultDuration::Downtime,
-        ..plain!("power-loss", PowerLoss)
-    },
-    KindSpec {
-        duration: FaultDuration::Outage,
-        frequency: Frequency::Rare,
-        needs_process: false,
         targets_all: true,
-        ..plain!("power-loss-all", PowerLossAll)
+        ..plain!("power-loss-all", PowerLossAll, Outage, Rare, false)
     },
     KindSpec {
-        frequency: Frequency::Rare,
-        needs_process: false,
         targets_all: true,
-        ..plain!("rolling-restart", RollingRestart)
+        ..plain!("rolling-restart", RollingRestart, Interval, Rare, false)
     },
     numbered!(
         "fuse", Fuse(u64), "operations", Unit::Count(0, 100_000), Number::Between(0, 30), Instant, Normal, true,
         context => context.stream.below(CRASH_POINT_OPERATIONS_MAX)
     ),
-    KindSpec {
-        duration: FaultDuration::Instant,
-        frequency: Frequency::Rare,
-        ..plain!("failed-sync", FailedSync)
-    },
+    plain!("failed-sync", FailedSync, Instant, Rare, true),
     numbered!(
         "full-disk", FullDisk(u64), "room", Unit::Bytes(0, 1 << 30), Number::Fixed(4096), Interval, Rare, true,
         _context => 4096
@@ -233,7 +224,7 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
         "slow-disk", SlowDisk(u64), "times", Unit::Count(2, 10_000), Number::Between(5, 100), Interval, Normal, true,
         context => *context.stream.pick(&[5, 30, 100])
     ),
-    plain!("stalled-disk", StalledDisk),
+    plain!("stalled-disk", StalledDisk, Interval, Normal, true),
     KindSpec {
         extra_keys: ExtraKeys::RotTarget,
         duration: FaultDuration::Instant,
@@ -262,29 +253,13 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
         )
     },
     KindSpec {
-        duration: FaultDuration::Instant,
-        frequency: Frequency::Never,
-        needs_process: false,
         targets_all: true,
-        ..row(
-            LOST_QUORUM,
-            |kind| matches!(kind, Kind::LoseQuorum),
-            |_| Kind::LoseQuorum,
-            |_| Kind::LoseQuorum,
-        )
+        ..plain!(LOST_QUORUM, LoseQuorum, Instant, Never, false)
     },
-    KindSpec {
-        duration: FaultDuration::Instant,
-        frequency: Frequency::Rare,
-        ..plain!("lost-write", LostWrite)
-    },
-    KindSpec {
-        duration: FaultDuration::Instant,
-        frequency: Frequency::Rare,
-        ..plain!("misdirected-write", MisdirectedWrite)
-    },
-    plain!("pause", Pause),
-    plain!("suspend", Suspend),
+    plain!("lost-write", LostWrite, Instant, Rare, true),
+    plain!("misdirected-write", MisdirectedWrite, Instant, Rare, true),
+    plain!("pause", Pause, Interval, Normal, true),
+    plain!("suspend", Suspend, Interval, Normal, true),
     KindSpec {
         parameters: &[SIZE],
         extra_keys: ExtraKeys::Partition,
@@ -320,11 +295,8 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
                 Kind::Flap(sample_shape(context), sample_direction(context), period_ns)
             },
             |values| {
-                Kind::Flap(
-                    values.shape(),
-                    values.direction(),
-                    values.number("period") as u64,
-                )
+                let (shape, direction) = (values.shape(), values.direction());
+                Kind::Flap(shape, direction, values.number("period") as u64)
             },
         )
     },
@@ -341,10 +313,7 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
         Number::Between(2_000, 20_000), Interval, Normal, false,
         context => *context.stream.pick(&[2_000, 20_000])
     ),
-    KindSpec {
-        duration: FaultDuration::Instant,
-        ..plain!("reset", Reset)
-    },
+    plain!("reset", Reset, Instant, Normal, true),
     numbered!(
         "clock-rate", ClockRate(u64), "rate", Unit::Rate, Number::Between(950_000, 1_050_000), Interval, Normal, true,
         context => *context.stream.pick(&[950_000, 990_000, 1_010_000, 1_050_000])
@@ -366,36 +335,24 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
             |kind| matches!(kind, Kind::WallJump(_)),
             |context| {
                 let by_ms = *context.stream.pick(&[1, 1000, 3_600_000, 86_400_000]);
-                Kind::WallJump(if context.stream.chance(500_000) {
-                    by_ms
-                } else {
-                    -by_ms
-                })
+                let is_forward = context.stream.chance(500_000);
+                Kind::WallJump(if is_forward { by_ms } else { -by_ms })
             },
             |values| Kind::WallJump(values.number("by") / MILLISECOND as i64),
         )
     },
+    plain!("transfer", Transfer, Instant, Normal, true),
     KindSpec {
-        duration: FaultDuration::Instant,
-        ..plain!("transfer", Transfer)
+        changes_members: true,
+        ..plain!("lost-disk", LostDisk, Instant, Rare, false)
     },
     KindSpec {
-        duration: FaultDuration::Instant,
-        frequency: Frequency::Rare,
-        needs_process: false,
         changes_members: true,
-        ..plain!("lost-disk", LostDisk)
+        ..plain!("replace-member", ReplaceMember, Instant, Rare, true)
     },
     KindSpec {
-        duration: FaultDuration::Instant,
-        frequency: Frequency::Rare,
         changes_members: true,
-        ..plain!("replace-member", ReplaceMember)
-    },
-    KindSpec {
-        duration: FaultDuration::Instant,
-        changes_members: true,
-        ..plain!("update-urls", UpdateUrls)
+        ..plain!("update-urls", UpdateUrls, Instant, Normal, true)
     },
 ];
 

@@ -369,6 +369,17 @@ impl Predicate {
     }
 }
 
+impl Term {
+    pub(crate) fn constant(plus: i64) -> Self {
+        Self { shown: None, plus }
+    }
+
+    pub(crate) fn variable(variable: (Subject, Field), plus: i64) -> Self {
+        let shown = Some(variable);
+        Self { shown, plus }
+    }
+}
+
 impl Relation {
     /// Applies this operator to `left` and `right`.
     pub fn holds(self, left: i64, right: i64) -> bool {
@@ -400,18 +411,12 @@ impl fmt::Display for Trigger {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            name,
-            kind,
-            target,
-            from,
-            until,
-        } = self;
-        write!(f, "{name:<20} {}", fault_label(kind.name()))?;
+        let (kind, from, until) = (&self.kind, &self.from, &self.until);
+        write!(f, "{:<20} {}", self.name, fault_label(kind.name()))?;
         if let Some(parameters) = parameters(kind) {
             write!(f, " ({parameters})")?;
         }
-        match target {
+        match self.target {
             _ if kind.spec().targets_all => Ok(()),
             Target::Any => f.write_str(" on a random member"),
             Target::Leader => f.write_str(" on the leader"),
@@ -447,11 +452,8 @@ fn parameters(kind: &Kind) -> Option<String> {
         Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
         Kind::Partition(shape, direction) => partition(*shape, *direction),
         Kind::Flap(shape, direction, period_ns) => {
-            let period_ms = period_ns / MILLISECOND;
-            format!(
-                "{}, toggles every {period_ms} ms",
-                partition(*shape, *direction)
-            )
+            let (partition, period_ms) = (partition(*shape, *direction), period_ns / MILLISECOND);
+            format!("{partition}, toggles every {period_ms} ms")
         }
         Kind::LossyLinks(ppm) => format!("{:.1}%", f64::from(*ppm) / 1e4),
         Kind::NarrowLinks(bytes) => format!("{bytes} bytes/s"),
@@ -501,10 +503,8 @@ mod tests {
         let text = fault.to_string();
         let expected =
             "(one member isolated, outbound only) on the leader, starts at 2.000 s, lasts 0.500 s";
-        assert!(
-            text.starts_with("cut ") && text.ends_with(expected),
-            "{text}"
-        );
+        assert!(text.starts_with("cut "), "{text}");
+        assert!(text.ends_with(expected), "{text}");
     }
 
     #[test]
@@ -519,9 +519,6 @@ mod tests {
         assert!(plan.len() > 100);
         let is_wanted = |fault: &Fault| matches!(fault.kind, Kind::Pause | Kind::Reset);
         assert!(plan.iter().all(is_wanted));
-        assert!(
-            plan.iter()
-                .all(|fault| fault.from.latest_ns() < 60 * SECOND)
-        );
+        assert!(plan.iter().all(|it| it.from.latest_ns() < 60 * SECOND));
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::source::ScenarioError;
+use super::source::Parsed;
 use super::table::Table;
 use crate::check::{Facts, PROPERTIES};
 use crate::points::POINTS;
@@ -33,10 +33,7 @@ pub struct ObservedCoverage<'a> {
 }
 
 impl Expectations {
-    pub(super) fn read(
-        table: Option<Table<'_>>,
-        mut faults: Vec<&'static str>,
-    ) -> Result<Self, ScenarioError> {
+    pub(super) fn read(table: Option<Table<'_>>, mut faults: Vec<&'static str>) -> Parsed<Self> {
         faults.sort_unstable();
         faults.dedup();
         let mut expectations = Self {
@@ -61,10 +58,7 @@ impl Expectations {
             }
         }
         if let Some(value) = table.take("sometimes") {
-            let points: Vec<_> = POINTS
-                .iter()
-                .map(|point| (point.name, point.name))
-                .collect();
+            let points: Vec<_> = POINTS.iter().map(|it| (it.name, it.name)).collect();
             for item in value.array("an array of coverage points such as [\"leader.changed\"]")? {
                 expectations.sometimes.push(item.one_of(&points)?);
             }
@@ -77,23 +71,16 @@ impl Expectations {
     pub fn unmet(&self, observed: &ObservedCoverage<'_>) -> Vec<String> {
         let facts: BTreeMap<_, _> = observed.facts.iter().collect();
         let count = |kind: &str| observed.counts.get(kind).copied().unwrap_or_default();
-        let unchecked = self
-            .pass
-            .iter()
-            .flat_map(|pattern| matching_properties(pattern));
+        let unchecked = self.pass.iter().flat_map(|it| matching_properties(it));
         let unchecked = unchecked
             .filter(|name| facts.get(name).copied().unwrap_or_default() == 0)
             .map(|name| format!("property {name} was never checked"));
         let absent = self.faults.iter().filter(|kind| count(kind) == 0);
         let absent = absent.map(|kind| format!("fault {kind} was never injected"));
-        let unreached = POINTS
-            .iter()
-            .filter(|point| self.sometimes.contains(&point.name) && count(point.count) == 0);
-        let unreached = unreached.map(|point| {
-            format!(
-                "coverage point {} was never reached ({})",
-                point.name, point.meaning
-            )
+        let required = POINTS.iter().filter(|it| self.sometimes.contains(&it.name));
+        let unreached = required.filter(|it| count(it.count) == 0).map(|it| {
+            let (name, meaning) = (it.name, it.meaning);
+            format!("coverage point {name} was never reached ({meaning})")
         });
         unchecked.chain(absent).chain(unreached).collect()
     }

@@ -1,7 +1,7 @@
 //! Parses the `[[fault]]` tables of a scenario.
 
 use super::sampler::Choice;
-use super::source::ScenarioError;
+use super::source::Parsed;
 use super::table::{Table, Value};
 use super::when::{self, Names};
 use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
@@ -65,15 +65,9 @@ pub(super) struct FaultContext<'a> {
 }
 
 impl FaultSpec {
-    pub(super) fn read(
-        mut table: Table<'_>,
-        context: &FaultContext<'_>,
-    ) -> Result<Self, ScenarioError> {
+    pub(super) fn read(mut table: Table<'_>, context: &FaultContext<'_>) -> Parsed<Self> {
         let kind = table.require("do", "the kind of fault")?;
-        let kind_specs: Vec<_> = KIND_SPECS
-            .iter()
-            .map(|kind_spec| (kind_spec.name, kind_spec))
-            .collect();
+        let kind_specs: Vec<_> = KIND_SPECS.iter().map(|it| (it.name, it)).collect();
         let kind_spec = kind.one_of(&kind_specs)?;
         let id = match table.take("id") {
             Some(value) => read_id(value, &context.names)?,
@@ -82,18 +76,16 @@ impl FaultSpec {
         let mut numbers = Vec::new();
         for parameter in kind_spec.parameters {
             let number = table.number(parameter.key, parameter.unit)?;
-            numbers.push((
-                parameter.key,
-                number.unwrap_or_else(|| parameter.default.clone()),
-            ));
+            let number = number.unwrap_or_else(|| parameter.default.clone());
+            numbers.push((parameter.key, number));
         }
         let (shape, direction) = read_partition_keys(&mut table, kind_spec, &context.names)?;
         let rot_target = match kind_spec.extra_keys {
-            ExtraKeys::RotTarget => table.named("place", |value| value.one_of(ROT_TARGETS))?,
+            ExtraKeys::RotTarget => table.one_of("place", ROT_TARGETS)?,
             _ => None,
         };
         let alteration = match kind_spec.extra_keys {
-            ExtraKeys::Alteration => table.named("change", |value| value.one_of(ALTERATIONS))?,
+            ExtraKeys::Alteration => table.one_of("change", ALTERATIONS)?,
             _ => None,
         };
         let node = read_node(&mut table, kind_spec, &context.names)?;
@@ -172,7 +164,7 @@ pub(super) const DIRECTIONS: &[(&str, Direction)] = &[
     ("in", Direction::In),
 ];
 
-fn read_id(value: Value<'_>, names: &Names<'_>) -> Result<String, ScenarioError> {
+fn read_id(value: Value<'_>, names: &Names<'_>) -> Parsed<String> {
     let expected =
         "an ID such as \"cut\": a lowercase letter, then lowercase letters, digits or hyphens";
     let id = value.text(expected)?;
@@ -202,7 +194,7 @@ fn read_partition_keys(
     table: &mut Table<'_>,
     kind_spec: &KindSpec,
     names: &Names<'_>,
-) -> Result<PartitionKeys, ScenarioError> {
+) -> Parsed<PartitionKeys> {
     if kind_spec.extra_keys != ExtraKeys::Partition {
         return Ok((None, None));
     }
@@ -230,14 +222,14 @@ fn read_partition_keys(
             )));
         }
     }
-    Ok((shape, table.named("way", |value| value.one_of(DIRECTIONS))?))
+    Ok((shape, table.one_of("way", DIRECTIONS)?))
 }
 
 fn read_node(
     table: &mut Table<'_>,
     kind_spec: &KindSpec,
     names: &Names<'_>,
-) -> Result<Choice<Target>, ScenarioError> {
+) -> Parsed<Choice<Target>> {
     if kind_spec.targets_all {
         return Ok(Choice(vec![Target::Any]));
     }
@@ -248,17 +240,14 @@ fn read_node(
             names.members
         );
         let text = value.text(&expected)?;
-        let (is_other, id) = match text.strip_prefix("not ") {
-            Some(id) => (true, id),
-            None => (false, text),
-        };
+        let id = text.strip_prefix("not ").unwrap_or(text);
         let fault = id.strip_suffix(".target").and_then(|id| names.fault(id));
         Ok(match (text, names.member(text), fault) {
             ("any", ..) => Target::Any,
             ("leader", ..) => Target::Leader,
             ("follower", ..) => Target::Follower,
             (_, Some(number), _) => Target::Member(number),
-            (_, _, Some(fault)) if is_other => Target::NotSameAs(fault),
+            (_, _, Some(fault)) if id != text => Target::NotSameAs(fault),
             (_, _, Some(fault)) => Target::SameAs(fault),
             _ => return Err(value.unexpected(&expected)),
         })
@@ -268,10 +257,7 @@ fn read_node(
 }
 
 /// Parses a conditional trigger: `{ when = "..", at_most = ".." }`.
-fn read_when(
-    value: Value<'_>,
-    names: &Names<'_>,
-) -> Result<(Predicate, Option<Number>), ScenarioError> {
+fn read_when(value: Value<'_>, names: &Names<'_>) -> Parsed<(Predicate, Option<Number>)> {
     let mut table = value.table("the trigger".to_owned())?;
     let condition = table.require("when", "a condition such as \"leader.last > 20\"")?;
     let predicate = when::read(condition, names)?;
@@ -285,7 +271,7 @@ fn is_when(value: Value<'_>) -> bool {
     table.is_ok_and(|mut table| table.take("one_of").is_none())
 }
 
-fn read_from(table: &mut Table<'_>, context: &FaultContext<'_>) -> Result<Start, ScenarioError> {
+fn read_from(table: &mut Table<'_>, context: &FaultContext<'_>) -> Parsed<Start> {
     let expected = "a time such as \"5s\", or { when = \"leader.last > 20\" }";
     let value = table.require("from", expected)?;
     if is_when(value) {
@@ -308,7 +294,7 @@ fn read_until(
     kind_spec: &KindSpec,
     names: &Names<'_>,
     from: &Start,
-) -> Result<Until, ScenarioError> {
+) -> Parsed<Until> {
     if !kind_spec.duration.is_configurable() {
         return Ok(Until::End); // `for` and `until` stay unread, so they are rejected as unknown keys.
     }

@@ -1,9 +1,10 @@
 //! Parses the `[[load]]` tables of a scenario, which define its workload.
 
 use super::sampler::{Choice, Sampler};
-use super::source::ScenarioError;
+use super::slot::Slot;
+use super::source::{Parsed, ScenarioError};
 use super::table::{Table, Value};
-use crate::load::{Group, KEYS_MAX, SessionWork, Target, WatchStart, WatchWork, Work};
+use crate::load::{Group, KEYS_MAX, Target, WatchStart, Work};
 use crate::units::{Number, Unit};
 
 const SECOND: i64 = 1_000_000_000;
@@ -62,7 +63,7 @@ pub(super) fn extra_keys(work: &Work) -> &'static [(&'static str, Unit)] {
 }
 
 impl LoadSpec {
-    pub(super) fn read(mut table: Table<'_>) -> Result<Self, ScenarioError> {
+    pub(super) fn read(mut table: Table<'_>) -> Parsed<Self> {
         let all: Vec<_> = Work::kinds().collect();
         let kind = table.require("kind", "the kind of workload")?;
         let work = kind.one_of(&all)?;
@@ -74,7 +75,7 @@ impl LoadSpec {
         let clients = count(&mut table, "clients", 100, 1)?;
         let keys = count(&mut table, "keys", KEYS_MAX as i64, 6)?;
         let value_bytes = table.number("value_bytes", Unit::Bytes(1, 1_000_000))?;
-        let target = table.named("target", |value| value.one_of(TARGETS))?;
+        let target = table.one_of("target", TARGETS)?;
         let pace = read_pace(&mut table, is_watch)?;
         let mut extra = Vec::new();
         for &(key, unit) in extra_keys(&work) {
@@ -104,7 +105,7 @@ impl LoadSpec {
         let sample = |key: &str, number: &Number| sampler.number(&format!("{name}.{key}"), number);
         let mut work = self.work.clone();
         for (key, number) in &self.extra {
-            set(&mut work, key, sample(key, number) as u64);
+            extra_slot(&mut work, key).set(sample(key, number) as u64);
         }
         if let Work::Watch(watch) = &mut work {
             watch.start = self.start;
@@ -127,7 +128,7 @@ impl LoadSpec {
     }
 }
 
-fn read_pace(table: &mut Table<'_>, is_watch: bool) -> Result<Pace, ScenarioError> {
+fn read_pace(table: &mut Table<'_>, is_watch: bool) -> Parsed<Pace> {
     let pause = table.number("pause", Unit::Duration(1))?;
     if is_watch {
         // Watchers accept no `rate`, because their throughput depends on the available events.
@@ -144,20 +145,18 @@ fn read_pace(table: &mut Table<'_>, is_watch: bool) -> Result<Pace, ScenarioErro
     }
 }
 
-fn read_start(value: Value<'_>) -> Result<Option<WatchStart>, ScenarioError> {
+fn read_start(value: Value<'_>) -> Parsed<Option<WatchStart>> {
     let expected =
         "\"any\", \"now\", \"beginning\", \"compacted\", \"head - 30\" or \"head + 50..100\"";
     let text = value.text(expected)?;
     let number = |text: &str| text.trim().parse::<u32>().ok().map(u64::from);
+    let after_head = text.strip_prefix("head ");
     let start = match text {
         "any" => return Ok(None),
         "now" => Some(WatchStart::Now),
         "beginning" => Some(WatchStart::Beginning),
         "compacted" => Some(WatchStart::Compacted),
-        _ => match text
-            .strip_prefix("head ")
-            .and_then(|rest| rest.split_at_checked(1))
-        {
+        _ => match after_head.and_then(|rest| rest.split_at_checked(1)) {
             Some(("-", rest)) => number(rest).map(|behind_max| WatchStart::Past { behind_max }),
             Some(("+", rest)) => {
                 let (first, last) = rest.split_once("..").unwrap_or((rest, rest));
@@ -171,42 +170,24 @@ fn read_start(value: Value<'_>) -> Result<Option<WatchStart>, ScenarioError> {
             _ => None,
         },
     };
-    start
-        .map(Some)
-        .ok_or_else(|| value.unexpected(&format!("one of {expected}")))
+    let start = start.ok_or_else(|| value.unexpected(&format!("one of {expected}")));
+    start.map(Some)
 }
 
-fn set(work: &mut Work, key: &str, number: u64) {
-    match work {
-        Work::Mixed {
-            compaction_ppm,
-            lease_ppm,
-            lease_ttl_max,
-        } => match key {
-            "compactions" => *compaction_ppm = number as u32,
-            "leases" => *lease_ppm = number as u32,
-            _ => *lease_ttl_max = number,
+/// Returns the field that one of [`extra_keys`] stands for.
+pub(super) fn extra_slot<'a>(work: &'a mut Work, key: &str) -> Slot<'a> {
+    match (work, key) {
+        (Work::Mixed { compaction_ppm, .. }, "compactions") => Slot::U32(compaction_ppm),
+        (Work::Mixed { lease_ppm, .. }, "leases") => Slot::U32(lease_ppm),
+        (Work::Mixed { lease_ttl_max, .. }, _) => Slot::U64(lease_ttl_max),
+        (Work::Lease(session) | Work::Lock(session) | Work::Election(session), key) => match key {
+            "ttl" => Slot::U64(&mut session.ttl_max),
+            "hold" => Slot::U64(&mut session.hold_ns),
+            _ => Slot::U32(&mut session.silent_ppm),
         },
-        Work::Lease(session) | Work::Lock(session) | Work::Election(session) => {
-            set_session(session, key, number);
-        }
-        Work::Watch(watch) => set_watch(watch, key, number),
-        Work::Compaction { behind_max } => *behind_max = number,
-        _ => unreachable!("{key} is only parsed for workload kinds that support it"),
-    }
-}
-
-fn set_session(session: &mut SessionWork, key: &str, number: u64) {
-    match key {
-        "ttl" => session.ttl_max = number,
-        "hold" => session.hold_ns = number,
-        _ => session.silent_ppm = number as u32,
-    }
-}
-
-fn set_watch(watch: &mut WatchWork, key: &str, number: u64) {
-    match key {
-        "watches" => watch.watches_max = number,
-        _ => watch.restless_ppm = number as u32,
+        (Work::Watch(watch), "watches") => Slot::U64(&mut watch.watches_max),
+        (Work::Watch(watch), _) => Slot::U32(&mut watch.restless_ppm),
+        (Work::Compaction { behind_max }, _) => Slot::U64(behind_max),
+        (other, _) => unreachable!("{other:?} has no {key}"),
     }
 }

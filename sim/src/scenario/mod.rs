@@ -17,6 +17,7 @@ mod load;
 mod plan;
 mod sampler;
 mod settings;
+mod slot;
 mod source;
 mod table;
 pub use crate::compat::scenario::*;
@@ -32,7 +33,7 @@ use load::LoadSpec;
 use plan::SwarmSpec;
 use sampler::Sampler;
 use settings::{Base, Settings};
-use source::Source;
+use source::{Parsed, Source};
 use table::{Table, Value};
 use when::Names;
 
@@ -95,7 +96,7 @@ impl Scenario {
         Self::read_table(&source, root)
     }
 
-    fn read_table<'s>(source: &Source<'s>, mut root: Table<'s>) -> Result<Self, ScenarioError> {
+    fn read_table<'s>(source: &Source<'s>, mut root: Table<'s>) -> Parsed<Self> {
         let format = root.require("format", "`format = 1`")?;
         let expected = Unit::Count(FORMAT, FORMAT);
         format.number(expected).map_err(|_| {
@@ -181,7 +182,7 @@ impl Scenario {
     }
 }
 
-fn read_seed(value: Value<'_>) -> Result<u64, ScenarioError> {
+fn read_seed(value: Value<'_>) -> Parsed<u64> {
     match value.number(Unit::Count(0, i64::MAX))? {
         Number::Fixed(seed) => Ok(seed as u64),
         _ => Err(value.error("found a draw, expected a fixed seed")),
@@ -189,7 +190,7 @@ fn read_seed(value: Value<'_>) -> Result<u64, ScenarioError> {
 }
 
 /// Parses the `chance` list. Only the listed components behave randomly.
-fn read_random_sources(value: Value<'_>) -> Result<RandomSources, ScenarioError> {
+fn read_random_sources(value: Value<'_>) -> Parsed<RandomSources> {
     let names: Vec<_> = SOURCES.iter().map(|(name, _)| (*name, *name)).collect();
     let listed = value.array("an array such as [\"clients\", \"network\"]")?;
     let listed = listed.iter().map(|item| item.one_of(&names));
@@ -200,10 +201,7 @@ fn read_random_sources(value: Value<'_>) -> Result<RandomSources, ScenarioError>
     }))
 }
 
-fn read_faults(
-    settings: &Settings,
-    tables: Vec<Table<'_>>,
-) -> Result<Vec<FaultSpec>, ScenarioError> {
+fn read_faults(settings: &Settings, tables: Vec<Table<'_>>) -> Parsed<Vec<FaultSpec>> {
     let mut faults: Vec<FaultSpec> = Vec::new();
     let mut ids = Vec::new();
     for table in tables {

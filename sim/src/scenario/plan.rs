@@ -1,8 +1,8 @@
 //! Resolves a scenario's faults into the concrete fault plan for one seed.
 
 use super::fault::{FaultSpec, ShapeSpec, Start, Until};
-use super::sampler::Sampler;
-use super::source::ScenarioError;
+use super::sampler::{Choice, Sampler};
+use super::source::Parsed;
 use super::table::Table;
 use crate::plan::kinds::ScenarioValues;
 use crate::plan::{
@@ -25,13 +25,11 @@ pub(super) struct SwarmSpec {
 }
 
 impl SwarmSpec {
-    pub(super) fn read(mut table: Table<'_>) -> Result<Self, ScenarioError> {
+    pub(super) fn read(mut table: Table<'_>) -> Parsed<Self> {
         let names: Vec<_> = KINDS.iter().map(|name| (*name, *name)).collect();
-        let value = table.require(
-            "kinds",
-            "an array of fault kinds such as [\"crash\", \"partition\"]",
-        )?;
-        let items = value.array("an array of fault kinds such as [\"crash\", \"partition\"]")?;
+        let expected = "an array of fault kinds such as [\"crash\", \"partition\"]";
+        let value = table.require("kinds", expected)?;
+        let items = value.array(expected)?;
         if items.is_empty() {
             return Err(value.error("`kinds` is empty: list at least one fault kind"));
         }
@@ -71,15 +69,10 @@ pub(super) fn plan(
     let mut plan_indexes = Vec::new();
     for spec in faults {
         let name = format!("fault.{}", spec.id);
-        let is_included = sampler
-            .stream(&format!("{name}.p"))
-            .chance(spec.p_ppm as u32);
+        let stream = &mut sampler.stream(&format!("{name}.p"));
         let first = plan.len();
-        if is_included
-            && spec
-                .add(sampler, &name, safety_ns, &plan_indexes, &mut plan)
-                .is_some()
-        {
+        let mut add = || spec.add(sampler, &name, safety_ns, &plan_indexes, &mut plan);
+        if stream.chance(spec.p_ppm as u32) && add().is_some() {
             plan_indexes.push(Some(first));
         } else {
             plan_indexes.push(None);
@@ -201,6 +194,12 @@ struct SampledFault<'a> {
     name: &'a str,
 }
 
+impl SampledFault<'_> {
+    fn choice<T: Clone>(&self, key: &str, choice: &Choice<T>) -> T {
+        self.sampler.choice(&format!("{}.{key}", self.name), choice)
+    }
+}
+
 impl ScenarioValues for SampledFault<'_> {
     fn number(&self, key: &str) -> i64 {
         let mut numbers = self.spec.numbers.iter();
@@ -211,12 +210,7 @@ impl ScenarioValues for SampledFault<'_> {
     }
 
     fn shape(&self) -> Shape {
-        let Self {
-            spec,
-            sampler,
-            name,
-        } = self;
-        match sampler.choice(&format!("{name}.shape"), &spec.shape) {
+        match self.choice("shape", &self.spec.shape) {
             ShapeSpec::Isolate => Shape::Isolate,
             ShapeSpec::Split => Shape::Split(self.number("size") as u64),
             ShapeSpec::Halves => Shape::Halves,
@@ -226,30 +220,15 @@ impl ScenarioValues for SampledFault<'_> {
     }
 
     fn direction(&self) -> Direction {
-        let Self {
-            spec,
-            sampler,
-            name,
-        } = self;
-        sampler.choice(&format!("{name}.way"), &spec.direction)
+        self.choice("way", &self.spec.direction)
     }
 
     fn rot_target(&self) -> RotTarget {
-        let Self {
-            spec,
-            sampler,
-            name,
-        } = self;
-        sampler.choice(&format!("{name}.place"), &spec.rot_target)
+        self.choice("place", &self.spec.rot_target)
     }
 
     fn alteration(&self) -> Alteration {
-        let Self {
-            spec,
-            sampler,
-            name,
-        } = self;
-        sampler.choice(&format!("{name}.change"), &spec.alteration)
+        self.choice("change", &self.spec.alteration)
     }
 }
 
@@ -259,41 +238,23 @@ fn limit(sampler: Sampler, name: &str, at_most: &Option<Number>) -> u64 {
 }
 
 fn has_ended(fault: usize) -> Comparison {
-    let constant = |plus| Term { shown: None, plus };
     Comparison {
-        left: Term {
-            shown: Some((Subject::TargetOf(fault), Field::Over)),
-            plus: 0,
-        },
+        left: Term::variable((Subject::TargetOf(fault), Field::Over), 0),
         relation: Relation::Equal,
-        right: constant(1),
+        right: Term::constant(1),
     }
 }
 
 /// Converts the fault references in `predicate` from file indexes to plan indexes. Returns `None`
 /// if a referenced fault is omitted.
 fn remap_faults(predicate: &Predicate, plan_indexes: &[Option<usize>]) -> Option<Predicate> {
-    let remap = |term: Term| {
-        let variable = match term.shown {
-            Some((Subject::TargetOf(fault), field)) => {
-                Some((Subject::TargetOf(plan_indexes[fault]?), field))
+    let mut predicate = predicate.clone();
+    for comparison in &mut predicate.comparisons {
+        for term in [&mut comparison.left, &mut comparison.right] {
+            if let Some((Subject::TargetOf(fault), _)) = &mut term.shown {
+                *fault = plan_indexes[*fault]?;
             }
-            variable => variable,
-        };
-        Some(Term {
-            shown: variable,
-            ..term
-        })
-    };
-    let comparisons = predicate.comparisons.iter().map(|comparison| {
-        Some(Comparison {
-            left: remap(comparison.left)?,
-            right: remap(comparison.right)?,
-            ..*comparison
-        })
-    });
-    Some(Predicate {
-        text: predicate.text.clone(),
-        comparisons: comparisons.collect::<Option<_>>()?,
-    })
+        }
+    }
+    Some(predicate)
 }

@@ -11,7 +11,8 @@ use quorate_core::boundary::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
 use super::sampler::{Choice, Sampler};
-use super::source::ScenarioError;
+use super::slot::Slot;
+use super::source::Parsed;
 use super::table::Table;
 use crate::load::Load;
 use crate::network::NetworkOptions;
@@ -115,7 +116,7 @@ const FLAGS: &[(&str, &[&str])] = &[
 ];
 
 impl Settings {
-    pub(super) fn read(base: Base, root: &mut Table<'_>) -> Result<Self, ScenarioError> {
+    pub(super) fn read(base: Base, root: &mut Table<'_>) -> Parsed<Self> {
         let (mut numbers, mut flags) = (Vec::new(), Vec::new());
         for (title, keys) in NUMBERS {
             let Some(mut table) = root.table(title)? else {
@@ -142,10 +143,8 @@ impl Settings {
     }
 
     fn number(&self, key: &str) -> Option<&Number> {
-        let mut numbers = self.numbers.iter();
-        numbers
-            .find(|(known, _)| *known == key)
-            .map(|(_, number)| number)
+        let found = self.numbers.iter().find(|(known, _)| *known == key);
+        found.map(|(_, number)| number)
     }
 
     /// Returns the smallest cluster size that any seed can choose.
@@ -188,27 +187,17 @@ impl Settings {
             Base::Plain => options = plain(),
             Base::Swarm => {}
         }
-        let mut timeout = None;
+        let mut policies = Policies::default();
         for (key, number) in &self.numbers {
             let number = sampler.number(key, number) as u64;
-            if *key == "request_timeout" {
-                timeout = Some(Duration::from_nanos(number));
-            }
-            set_number(&mut options, key, number);
+            slot(&mut options, &mut policies, key).set(number);
         }
-        for (key, flag) in &self.flags {
-            let flag = sampler.choice(key, flag);
-            match *key {
-                "pre_vote" => options.pre_vote = flag,
-                "prepares_segments" => options.storage.prepares_segments = flag,
-                "hold" => options.network.hold = flag,
-                "at_start" => options.comparisons.at_start = flag,
-                "forget" => options.clocks.forget = flag,
-                "core_first" => options.core_first = flag,
-                _ => options.final_power_loss = flag,
-            }
+        for (key, choice) in &self.flags {
+            *flag(&mut options, key) = sampler.choice(key, choice);
         }
-        options.request_timeout = timeout.unwrap_or_else(|| default_request_timeout(&options));
+        if self.number("request_timeout").is_none() {
+            options.request_timeout = default_request_timeout(&options);
+        }
         options
     }
 }
@@ -272,21 +261,24 @@ fn default_request_timeout(options: &Options) -> Duration {
 /// Formats `options` and `policies` as settings tables, omitting values that equal the
 /// `base = "plain"` defaults.
 pub(super) fn write(options: &Options, policies: &Policies) -> String {
-    let plain = plain();
+    let (mut options, mut policies) = (options.clone(), *policies);
+    let (mut plain, mut no_policies) = (plain(), Policies::default());
+    plain.request_timeout = default_request_timeout(&options);
     let mut text = String::new();
     for (title, keys) in NUMBERS {
         let mut lines = Vec::new();
         for &(key, unit) in *keys {
-            let number = policy(policies, key).or_else(|| number(options, key));
-            if let Some(number) = number.filter(|it| Some(*it) != self::number(&plain, key)) {
+            let number = slot(&mut options, &mut policies, key).get();
+            let default = slot(&mut plain, &mut no_policies, key).get();
+            if let Some(number) = number.filter(|_| number != default) {
                 lines.push(format!("{key} = {}\n", unit.format(number as i64)));
             }
         }
         let table_flags = FLAGS.iter().filter(|(table_name, _)| table_name == title);
         for key in table_flags.flat_map(|(_, keys)| *keys) {
-            let flag = flag(options, key);
-            if flag != self::flag(&plain, key) {
-                lines.push(format!("{key} = {flag}\n"));
+            let value = *flag(&mut options, key);
+            if value != *flag(&mut plain, key) {
+                lines.push(format!("{key} = {value}\n"));
             }
         }
         if !lines.is_empty() {
@@ -296,117 +288,51 @@ pub(super) fn write(options: &Options, policies: &Policies) -> String {
     text
 }
 
-/// Returns the delay in nanoseconds of the automatic membership policy named `key`, or `None` if
-/// `key` names no enabled policy.
-fn policy(policies: &Policies, key: &str) -> Option<u64> {
-    let after = match key {
-        "promote_learners_after" => policies.promote_learners_after,
-        "replace_members_after" => policies.replace_members_after,
-        "leave_slow_disk_after" => policies.leave_slow_disk_after,
-        _ => Duration::ZERO,
-    };
-    (!after.is_zero()).then_some(after.as_nanos() as u64)
-}
-
-fn flag(options: &Options, key: &str) -> bool {
+/// Returns the field that a boolean settings key stands for.
+fn flag<'a>(options: &'a mut Options, key: &str) -> &'a mut bool {
     match key {
-        "pre_vote" => options.pre_vote,
-        "prepares_segments" => options.storage.prepares_segments,
-        "hold" => options.network.hold,
-        "at_start" => options.comparisons.at_start,
-        "forget" => options.clocks.forget,
-        "core_first" => options.core_first,
-        _ => options.final_power_loss,
+        "pre_vote" => &mut options.pre_vote,
+        "prepares_segments" => &mut options.storage.prepares_segments,
+        "hold" => &mut options.network.hold,
+        "at_start" => &mut options.comparisons.at_start,
+        "forget" => &mut options.clocks.forget,
+        "core_first" => &mut options.core_first,
+        _ => &mut options.final_power_loss,
     }
 }
 
-/// Returns the value of a numeric setting; the inverse of [`set_number`]. Returns `None` if the
-/// setting needs no key, for example because it is unlimited.
-fn number(options: &Options, key: &str) -> Option<u64> {
-    let Options {
-        storage,
-        disk,
-        network,
-        comparisons,
-        ..
-    } = options;
-    let nanos = |duration: Duration| duration.as_nanos() as u64;
-    Some(match key {
-        "members" => options.members,
-        "tick" => nanos(options.tick),
-        "election_ticks" => u64::from(options.election_ticks),
-        "request_timeout" => {
-            let is_default = options.request_timeout == default_request_timeout(options);
-            return (!is_default).then(|| nanos(options.request_timeout));
-        }
-        // These keys belong to `Policies` rather than `Options`; see [`policy`].
-        "promote_learners_after" | "replace_members_after" | "leave_slow_disk_after" => {
-            return None;
-        }
-        "checkpoint_bytes" => storage.checkpoint_bytes_min,
-        "log_memory_bytes" => storage.log_bytes_in_memory_max as u64,
-        "append_bytes" => storage.append_bytes_max,
-        "segment_bytes" => storage.segment_bytes,
-        "quota" => return options.quota_room_bytes,
-        "turn" => storage.turn_ns,
-        "watch_response_bytes" => options.load.watch_response_bytes_max as u64,
-        "write" => disk.write_ns,
-        "sync" => disk.sync_ns,
-        "stalls" => u64::from(disk.stall_ppm),
-        "torn" => u64::from(disk.torn_ppm),
-        "delay" => network.delay_ns,
-        "loss" => u64::from(network.loss_ppm),
-        "repeat" => u64::from(network.repeat_ppm),
-        "overtake" => u64::from(network.overtake_ppm),
-        "bytes_per_second" => return Some(network.bandwidth).filter(|it| *it > 0),
-        "queue" => {
-            return Some(u64::from(network.queue_max)).filter(|it| *it < u64::from(u32::MAX));
-        }
-        "everything" => return Some(nanos(comparisons.everything)).filter(|it| *it > 0),
-        "compactions" => return comparisons.compactions.map(nanos),
-        "deviation" => options.clocks.rate_ppm,
-        "safety" => options.safety_ns,
-        "restart" => options.restart_ns,
-        other => unreachable!("{other} is not a settings key"),
-    })
-}
-
-fn set_number(options: &mut Options, key: &str, number: u64) {
-    let Options {
-        storage,
-        disk,
-        network,
-        ..
-    } = options;
-    let duration = Duration::from_nanos(number);
+/// Returns the field that a numeric settings key stands for.
+fn slot<'a>(options: &'a mut Options, policies: &'a mut Policies, key: &str) -> Slot<'a> {
     match key {
-        "members" => options.members = number,
-        "tick" => options.tick = duration,
-        "election_ticks" => options.election_ticks = number as u32,
-        "request_timeout" => {} // Set last, because its default depends on the election timeout.
-        "promote_learners_after" | "replace_members_after" | "leave_slow_disk_after" => {} // See `policies`.
-        "checkpoint_bytes" => storage.checkpoint_bytes_min = number,
-        "log_memory_bytes" => storage.log_bytes_in_memory_max = number as usize,
-        "append_bytes" => storage.append_bytes_max = number,
-        "segment_bytes" => storage.segment_bytes = number,
-        "quota" => options.quota_room_bytes = Some(number),
-        "turn" => storage.turn_ns = number,
-        "watch_response_bytes" => options.load.watch_response_bytes_max = number as usize,
-        "write" => disk.write_ns = number,
-        "sync" => disk.sync_ns = number,
-        "stalls" => disk.stall_ppm = number as u32,
-        "torn" => disk.torn_ppm = number as u32,
-        "delay" => network.delay_ns = number,
-        "loss" => network.loss_ppm = number as u32,
-        "repeat" => network.repeat_ppm = number as u32,
-        "overtake" => network.overtake_ppm = number as u32,
-        "bytes_per_second" => network.bandwidth = number,
-        "queue" => network.queue_max = number as u32,
-        "everything" => options.comparisons.everything = duration,
-        "compactions" => options.comparisons.compactions = Some(duration),
-        "deviation" => options.clocks.rate_ppm = number,
-        "safety" => options.safety_ns = number,
-        "restart" => options.restart_ns = number,
+        "members" => Slot::U64(&mut options.members),
+        "tick" => Slot::Time(&mut options.tick),
+        "election_ticks" => Slot::U32(&mut options.election_ticks),
+        "request_timeout" => Slot::Time(&mut options.request_timeout),
+        "promote_learners_after" => Slot::Time(&mut policies.promote_learners_after),
+        "replace_members_after" => Slot::Time(&mut policies.replace_members_after),
+        "leave_slow_disk_after" => Slot::Time(&mut policies.leave_slow_disk_after),
+        "checkpoint_bytes" => Slot::U64(&mut options.storage.checkpoint_bytes_min),
+        "log_memory_bytes" => Slot::Usize(&mut options.storage.log_bytes_in_memory_max),
+        "append_bytes" => Slot::U64(&mut options.storage.append_bytes_max),
+        "segment_bytes" => Slot::U64(&mut options.storage.segment_bytes),
+        "quota" => Slot::OptionalU64(&mut options.quota_room_bytes),
+        "turn" => Slot::U64(&mut options.storage.turn_ns),
+        "watch_response_bytes" => Slot::Usize(&mut options.load.watch_response_bytes_max),
+        "write" => Slot::U64(&mut options.disk.write_ns),
+        "sync" => Slot::U64(&mut options.disk.sync_ns),
+        "stalls" => Slot::U32(&mut options.disk.stall_ppm),
+        "torn" => Slot::U32(&mut options.disk.torn_ppm),
+        "delay" => Slot::U64(&mut options.network.delay_ns),
+        "loss" => Slot::U32(&mut options.network.loss_ppm),
+        "repeat" => Slot::U32(&mut options.network.repeat_ppm),
+        "overtake" => Slot::U32(&mut options.network.overtake_ppm),
+        "bytes_per_second" => Slot::U64(&mut options.network.bandwidth),
+        "queue" => Slot::U32(&mut options.network.queue_max),
+        "everything" => Slot::Time(&mut options.comparisons.everything),
+        "compactions" => Slot::OptionalTime(&mut options.comparisons.compactions),
+        "deviation" => Slot::U64(&mut options.clocks.rate_ppm),
+        "safety" => Slot::U64(&mut options.safety_ns),
+        "restart" => Slot::U64(&mut options.restart_ns),
         other => unreachable!("{other} is not a settings key"),
     }
 }

@@ -86,3 +86,6 @@ impl fmt::Display for ScenarioError {
         )
     }
 }
+
+/// The result of parsing a part of a scenario.
+pub(super) type Parsed<T> = Result<T, ScenarioError>;

@@ -7,7 +7,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::sampler::Choice;
-use super::source::{ScenarioError, Source};
+use super::source::{Parsed, ScenarioError, Source};
 use crate::units::{Number, Unit};
 
 /// A TOML table that tracks which keys have been requested, in order to reject unknown keys.
@@ -36,9 +36,8 @@ impl<'s> Table<'s> {
         span: Range<usize>,
         table: &'s DeTable<'s>,
     ) -> Self {
-        let entries = table
-            .iter()
-            .map(|(key, value)| (key.get_ref().as_ref(), key.span(), value));
+        let entries = table.iter();
+        let entries = entries.map(|(key, value)| (key.get_ref().as_ref(), key.span(), value));
         let mut entries: Vec<_> = entries.collect();
         entries.sort_by_key(|(_, span, _)| span.start);
         Self {
@@ -56,25 +55,15 @@ impl<'s> Table<'s> {
             self.known_keys.push(key);
         }
         let entry = self.entries.iter().find(|(name, ..)| *name == key);
-        entry.map(|(_, _, value)| Value {
-            source: self.source,
-            value,
-        })
+        let source = self.source;
+        entry.map(|(_, _, value)| Value { source, value })
     }
 
     /// Returns the value of a required key, or an error that describes the `expected` value.
-    pub(super) fn require(
-        &mut self,
-        key: &'static str,
-        expected: &str,
-    ) -> Result<Value<'s>, ScenarioError> {
-        let found = self.take(key);
-        found.ok_or_else(|| {
-            let title = &self.title;
-            self.error(format!(
-                "missing key `{key}` in {title}: expected {expected}"
-            ))
-        })
+    pub(super) fn require(&mut self, key: &'static str, expected: &str) -> Parsed<Value<'s>> {
+        let (found, title) = (self.take(key), &self.title);
+        let message = || format!("missing key `{key}` in {title}: expected {expected}");
+        found.ok_or_else(|| self.error(message()))
     }
 
     /// Creates an error that points at the whole table.
@@ -83,39 +72,36 @@ impl<'s> Table<'s> {
     }
 
     /// Returns an error if the table has a key that was never requested.
-    pub(super) fn finish(self) -> Result<(), ScenarioError> {
-        let unknown = self
-            .entries
-            .iter()
-            .find(|(name, ..)| !self.known_keys.contains(name));
+    pub(super) fn finish(self) -> Parsed<()> {
+        let mut entries = self.entries.iter();
+        let unknown = entries.find(|(name, ..)| !self.known_keys.contains(name));
         let Some((name, span, _)) = unknown else {
             return Ok(());
         };
         let known = self.known_keys.iter().map(|key| format!("`{key}`"));
         let known = known.collect::<Vec<_>>().join(", ");
-        let message = format!(
-            "unknown key `{name}` in {}: expected one of {known}",
-            self.title
-        );
+        let title = &self.title;
+        let message = format!("unknown key `{name}` in {title}: expected one of {known}");
         Err(self.source.error(span.clone(), message))
     }
 
     /// Parses an optional numeric key: a fixed number, a range or a `one_of` list.
-    pub(super) fn number(
-        &mut self,
-        key: &'static str,
-        unit: Unit,
-    ) -> Result<Option<Number>, ScenarioError> {
+    pub(super) fn number(&mut self, key: &'static str, unit: Unit) -> Parsed<Option<Number>> {
         self.take(key).map(|value| value.number(unit)).transpose()
     }
 
     /// Parses an optional boolean key: a fixed value or a `one_of` list.
-    pub(super) fn flag(
+    pub(super) fn flag(&mut self, key: &'static str) -> Parsed<Option<Choice<bool>>> {
+        self.named(key, |value| value.boolean())
+    }
+
+    /// Parses an optional key that holds one of `names`, or a `one_of` list of them.
+    pub(super) fn one_of<T: Clone>(
         &mut self,
         key: &'static str,
-    ) -> Result<Option<Choice<bool>>, ScenarioError> {
-        let read = |value: Value<'_>| value.boolean();
-        self.take(key).map(|value| value.choice(read)).transpose()
+        names: &[(&str, T)],
+    ) -> Parsed<Option<Choice<T>>> {
+        self.named(key, |value| value.one_of(names))
     }
 
     /// Parses an optional key that holds a name or a `one_of` list of names, converting each with
@@ -123,30 +109,26 @@ impl<'s> Table<'s> {
     pub(super) fn named<T>(
         &mut self,
         key: &'static str,
-        read: impl Fn(Value<'s>) -> Result<T, ScenarioError>,
-    ) -> Result<Option<Choice<T>>, ScenarioError> {
+        read: impl Fn(Value<'s>) -> Parsed<T>,
+    ) -> Parsed<Option<Choice<T>>> {
         self.take(key).map(|value| value.choice(read)).transpose()
     }
 
     /// Returns the subtable under `key`, if present.
-    pub(super) fn table(&mut self, key: &'static str) -> Result<Option<Table<'s>>, ScenarioError> {
-        let value = self.take(key);
-        value
-            .map(|value| value.table(format!("[{key}]")))
-            .transpose()
+    pub(super) fn table(&mut self, key: &'static str) -> Parsed<Option<Table<'s>>> {
+        let table = |value: Value<'s>| value.table(format!("[{key}]"));
+        self.take(key).map(table).transpose()
     }
 
     /// Returns the elements of the array of tables under `key`, or none if the key is absent.
-    pub(super) fn tables(&mut self, key: &'static str) -> Result<Vec<Table<'s>>, ScenarioError> {
+    pub(super) fn tables(&mut self, key: &'static str) -> Parsed<Vec<Table<'s>>> {
         let Some(value) = self.take(key) else {
             return Ok(Vec::new());
         };
         let expected = format!("tables under [[{key}]]");
         let items = value.array(&expected)?;
-        items
-            .into_iter()
-            .map(|item| item.table(format!("[[{key}]]")))
-            .collect()
+        let table = |item: Value<'s>| item.table(format!("[[{key}]]"));
+        items.into_iter().map(table).collect()
     }
 }
 
@@ -171,11 +153,8 @@ impl<'s> Value<'s> {
         let is_plain = matches!(self.value.get_ref(), DeValue::String(text)
             if text.len() + 2 == span.len());
         let start = span.start + 1 + part.start;
-        let span = if is_plain {
-            start..(start + part.len())
-        } else {
-            span
-        };
+        let part = start..start + part.len();
+        let span = if is_plain { part } else { span };
         self.source.error(span, message)
     }
 
@@ -192,27 +171,24 @@ impl<'s> Value<'s> {
         }
     }
 
-    pub(super) fn text(&self, expected: &str) -> Result<&'s str, ScenarioError> {
+    pub(super) fn text(&self, expected: &str) -> Parsed<&'s str> {
         match self.value.get_ref() {
             DeValue::String(text) => Ok(text.as_ref()),
             _ => Err(self.unexpected(expected)),
         }
     }
 
-    pub(super) fn boolean(&self) -> Result<bool, ScenarioError> {
+    pub(super) fn boolean(&self) -> Parsed<bool> {
         let boolean = self.value.get_ref().as_bool();
         boolean.ok_or_else(|| self.unexpected("true or false"))
     }
 
-    pub(super) fn array(&self, expected: &str) -> Result<Vec<Value<'s>>, ScenarioError> {
+    pub(super) fn array(&self, expected: &str) -> Parsed<Vec<Value<'s>>> {
+        let source = self.source;
         match self.value.get_ref() {
-            DeValue::Array(items) => Ok(items
-                .iter()
-                .map(|value| Value {
-                    source: self.source,
-                    value,
-                })
-                .collect()),
+            DeValue::Array(items) => {
+                Ok(items.iter().map(|value| Value { source, value }).collect())
+            }
             _ => Err(self.unexpected(expected)),
         }
     }
@@ -221,7 +197,7 @@ impl<'s> Value<'s> {
         self.value.get_ref().is_table()
     }
 
-    pub(super) fn table(&self, title: String) -> Result<Table<'s>, ScenarioError> {
+    pub(super) fn table(&self, title: String) -> Parsed<Table<'s>> {
         match self.value.get_ref() {
             DeValue::Table(table) => Ok(Table::new(self.source, title, self.value.span(), table)),
             _ => Err(self.unexpected(&format!("the table {title}"))),
@@ -229,22 +205,17 @@ impl<'s> Value<'s> {
     }
 
     /// Looks up this string value in `names`. The error lists all valid names.
-    pub(super) fn one_of<T: Clone>(&self, names: &[(&str, T)]) -> Result<T, ScenarioError> {
-        let expected = || {
-            let known = names.iter().map(|(name, _)| format!("\"{name}\""));
-            known.collect::<Vec<_>>().join(", ")
-        };
-        let DeValue::String(text) = self.value.get_ref() else {
-            return Err(self.unexpected(&format!("one of {}", expected())));
-        };
-        let known = names.iter().find(|(name, _)| name == text);
-        known
-            .map(|(_, value)| value.clone())
-            .ok_or_else(|| self.unexpected(&format!("one of {}", expected())))
+    pub(super) fn one_of<T: Clone>(&self, names: &[(&str, T)]) -> Parsed<T> {
+        let text = self.value.get_ref().as_str();
+        if let Some((_, value)) = names.iter().find(|(name, _)| Some(*name) == text) {
+            return Ok(value.clone());
+        }
+        let known: Vec<_> = names.iter().map(|it| format!("\"{}\"", it.0)).collect();
+        Err(self.unexpected(&format!("one of {}", known.join(", "))))
     }
 
     /// Parses a number: `n`, `[first, last]` or `{ one_of = [..] }`.
-    pub(super) fn number(&self, unit: Unit) -> Result<Number, ScenarioError> {
+    pub(super) fn number(&self, unit: Unit) -> Parsed<Number> {
         match self.value.get_ref() {
             DeValue::Array(_) => {
                 let expected = format!("{} or [first, last]", unit.expected());
@@ -276,20 +247,15 @@ impl<'s> Value<'s> {
     }
 
     /// Parses a non-numeric value, or a `{ one_of = [..] }` list of such values, with `read`.
-    pub(super) fn choice<T>(
-        &self,
-        read: impl Fn(Value<'s>) -> Result<T, ScenarioError>,
-    ) -> Result<Choice<T>, ScenarioError> {
+    pub(super) fn choice<T>(&self, read: impl Fn(Value<'s>) -> Parsed<T>) -> Parsed<Choice<T>> {
         if !self.is_table() {
             return Ok(Choice(vec![read(*self)?]));
         }
-        let items = self.items_of_choice()?;
-        Ok(Choice(
-            items.into_iter().map(read).collect::<Result<_, _>>()?,
-        ))
+        let items = self.items_of_choice()?.into_iter();
+        items.map(read).collect::<Parsed<_>>().map(Choice)
     }
 
-    fn items_of_choice(&self) -> Result<Vec<Value<'s>>, ScenarioError> {
+    fn items_of_choice(&self) -> Parsed<Vec<Value<'s>>> {
         let mut table = self.table("the inline table".to_owned())?;
         let value = table.require("one_of", "an array of values")?;
         let items = value.array("an array of values")?;
@@ -300,7 +266,7 @@ impl<'s> Value<'s> {
         Ok(items)
     }
 
-    fn one_number(&self, unit: Unit) -> Result<i64, ScenarioError> {
+    fn one_number(&self, unit: Unit) -> Parsed<i64> {
         let number = match self.value.get_ref() {
             DeValue::Integer(number) => unit.parse_integer(number.as_str(), number.radix()),
             DeValue::Float(number) => unit.parse_float(number.as_str()),

@@ -1,7 +1,7 @@
 //! Tests of the scenario parser: invalid files produce precise, located errors, and valid files
 //! resolve deterministically.
 
-use expect_test::{Expect, expect};
+use expect_test::expect;
 
 use super::Scenario;
 use crate::load::{Target as LoadTarget, WatchStart, Work};
@@ -13,248 +13,179 @@ name = "x"
 kind = "put"
 "#;
 
-fn assert_rejected(text: &str, expected: Expect) {
-    let error = Scenario::parse("x.toml", text).unwrap_err();
-    expected.assert_eq(&error.to_string());
+fn error(text: &str) -> String {
+    format!("{}\n", Scenario::parse("x.toml", text).unwrap_err())
 }
 
-/// Appends `line` to a valid scenario, and checks the resulting error.
-fn assert_line_rejected(line: &str, expected: Expect) {
-    assert_rejected(&format!("{VALID}{line}"), expected);
+/// Returns the error of each scenario file, in order.
+fn errors_of_files(texts: &[&str]) -> String {
+    texts.iter().map(|text| error(text)).collect()
+}
+
+/// Returns the error that each of `lines` causes at the end of a valid scenario, in order.
+fn errors_of_lines(lines: &[&str]) -> String {
+    let error = |line| error(&format!("{VALID}{line}"));
+    lines.iter().map(error).collect()
+}
+
+/// Returns the error of each trigger condition, in order. A fault with the ID `a` precedes it.
+fn errors_of_conditions(conditions: &[&str]) -> String {
+    let head = "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n[[fault]]\ndo = \"pause\"\n";
+    let error = |it| error(&format!("{VALID}{head}from = {{ when = \"{it}\" }}\n"));
+    conditions.iter().map(error).collect()
 }
 
 /// Appends `line` to a valid scenario, and checks only the start of the error. Used for messages
 /// that end with a list that grows over time.
 fn assert_error_prefix(line: &str, expected: &str) {
-    let error = Scenario::parse("x.toml", &format!("{VALID}{line}")).unwrap_err();
-    let text = error.to_string();
+    let text = errors_of_lines(&[line]);
     assert!(text.starts_with(expected), "{text}");
 }
 
 fn parse(text: &str) -> Scenario {
-    match Scenario::parse("x.toml", text) {
-        Ok(scenario) => scenario,
-        Err(error) => panic!("{error}"),
-    }
+    Scenario::parse("x.toml", text).unwrap_or_else(|error| panic!("{error}"))
 }
 
 #[test]
 fn toml_syntax_errors_report_their_position() {
-    assert_rejected(
-        "format = 1\nname = x\n",
-        expect![[r#"
+    let errors = errors_of_files(&["format = 1\nname = x\n", "format = 1\nformat = 1\n"]);
+    expect![[r#"
         x.toml:2:8: string values must be quoted, expected literal string
          2 | name = x
-           |        ^"#]],
-    );
-    assert_rejected(
-        "format = 1\nformat = 1\n",
-        expect![[r#"
+           |        ^
         x.toml:2:1: duplicate key
          2 | format = 1
-           | ^^^^^^"#]],
-    );
+           | ^^^^^^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]
 fn format_name_and_workload_are_required() {
-    assert_rejected(
+    let errors = errors_of_files(&[
         "",
-        expect![[r#"
+        "format = 2\n",
+        "format = \"1\"\n",
+        "format = 1\n",
+        "format = 1\nname = 7\n",
+        "format = 1\nname = \"x\"\n",
+    ]);
+    expect![[r#"
         x.toml:1:1: missing key `format` in the scenario: expected `format = 1`
          1 | 
-           | ^"#]],
-    );
-    assert_rejected(
-        "format = 2\n",
-        expect![[r#"
+           | ^
         x.toml:1:10: found 2, expected 1, the only format version that this build supports
          1 | format = 2
-           |          ^"#]],
-    );
-    assert_rejected(
-        "format = \"1\"\n",
-        expect![[r#"
+           |          ^
         x.toml:1:10: found "1", expected 1, the only format version that this build supports
          1 | format = "1"
-           |          ^^^"#]],
-    );
-    assert_rejected(
-        "format = 1\n",
-        expect![[r#"
+           |          ^^^
         x.toml:1:1: missing key `name` in the scenario: expected the scenario's name as a string
          1 | format = 1
-           | ^"#]],
-    );
-    assert_rejected(
-        "format = 1\nname = 7\n",
-        expect![[r#"
+           | ^
         x.toml:2:8: found 7, expected the scenario's name as a string
          2 | name = 7
-           |        ^"#]],
-    );
-    assert_rejected(
-        "format = 1\nname = \"x\"\n",
-        expect![[r#"
+           |        ^
         x.toml:1:1: the scenario has no workload: add at least one [[load]] table
          1 | format = 1
-           | ^"#]],
-    );
+           | ^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]
 fn unknown_keys_are_rejected() {
-    assert_line_rejected(
+    let errors = errors_of_lines(&[
         "rte = 7\n",
-        expect![[r#"
+        "[network]\ndelay = \"1ms\"\nlos = 0.5\n",
+        "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nshape = \"halves\"\n",
+        "[[fault]]\ndo = \"reset\"\nfrom = \"1s\"\nfor = \"1s\"\n",
+    ]);
+    expect![[r#"
         x.toml:5:1: unknown key `rte` in [[load]]: expected one of `kind`, `clients`, `keys`, `value_bytes`, `target`, `pause`, `rate`
          5 | rte = 7
-           | ^^^"#]],
-    );
-    assert_rejected(
-        "format = 1\nname = \"x\"\ncolour = \"red\"\n",
-        expect![[r#"
-            x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
-             3 | colour = "red"
-               | ^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[network]\ndelay = \"1ms\"\nlos = 0.5\n",
-        expect![[r#"
+           | ^^^
         x.toml:7:1: unknown key `los` in [network]: expected one of `delay`, `loss`, `repeat`, `overtake`, `bytes_per_second`, `queue`, `hold`
          7 | los = 0.5
-           | ^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nshape = \"halves\"\n",
-        expect![[r#"
+           | ^^^
         x.toml:8:1: unknown key `shape` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `for`, `until`, `p`, `repeat`, `every`
          8 | shape = "halves"
-           | ^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"reset\"\nfrom = \"1s\"\nfor = \"1s\"\n",
-        expect![[r#"
+           | ^^^^^
         x.toml:8:1: unknown key `for` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `p`, `repeat`, `every`
          8 | for = "1s"
-           | ^^^"#]],
-    );
+           | ^^^
+    "#]]
+    .assert_eq(&errors);
+    let errors = errors_of_files(&["format = 1\nname = \"x\"\ncolour = \"red\"\n"]);
+    expect![[r#"
+        x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
+         3 | colour = "red"
+           | ^^^^^^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]
 fn wrong_types_and_units_are_rejected() {
-    assert_line_rejected(
+    let errors = errors_of_lines(&[
         "[network]\nloss = \"much\"\n",
-        expect![[r#"
+        "[network]\nloss = 1.5\n",
+        "[network]\ndelay = 5\n",
+        "[network]\ndelay = \"5 ms\"\n",
+        "[network]\nhold = 1\n",
+        "[cluster]\nmembers = 9\n",
+        "[cluster]\nmembers = [3, 4, 5]\n",
+        "[cluster]\nmembers = [5, 3]\n",
+        "[cluster]\nmembers = { one_of = [] }\n",
+        "[cluster]\nmembers = { any_of = [1] }\n",
+    ]);
+    expect![[r#"
         x.toml:6:8: found "much", expected a fraction from 0 to 1 such as 0.05
          6 | loss = "much"
-           |        ^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[network]\nloss = 1.5\n",
-        expect![[r#"
+           |        ^^^^^^
         x.toml:6:8: found 1.5, expected a fraction from 0 to 1 such as 0.05
          6 | loss = 1.5
-           |        ^^^"#]],
-    );
-    assert_line_rejected(
-        "[network]\ndelay = 5\n",
-        expect![[r#"
+           |        ^^^
         x.toml:6:9: found 5, expected a nonzero duration such as "250ms" or "5s"
          6 | delay = 5
-           |         ^"#]],
-    );
-    assert_line_rejected(
-        "[network]\ndelay = \"5 ms\"\n",
-        expect![[r#"
+           |         ^
         x.toml:6:9: found "5 ms", expected a nonzero duration such as "250ms" or "5s"
          6 | delay = "5 ms"
-           |         ^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[network]\nhold = 1\n",
-        expect![[r#"
+           |         ^^^^^^
         x.toml:6:8: found 1, expected true or false
          6 | hold = 1
-           |        ^"#]],
-    );
-    assert_line_rejected(
-        "[cluster]\nmembers = 9\n",
-        expect![[r#"
+           |        ^
         x.toml:6:11: found 9, expected a whole number from 1 to 5
          6 | members = 9
-           |           ^"#]],
-    );
-    assert_line_rejected(
-        "[cluster]\nmembers = [3, 4, 5]\n",
-        expect![[r#"
+           |           ^
         x.toml:6:11: found an array of length 3, expected a range [min, max]; for a list of choices, use { one_of = [..] }
          6 | members = [3, 4, 5]
-           |           ^^^^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[cluster]\nmembers = [5, 3]\n",
-        expect![[r#"
+           |           ^^^^^^^^^
         x.toml:6:11: the range is reversed: 5 is greater than 3; write it as [min, max]
          6 | members = [5, 3]
-           |           ^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[cluster]\nmembers = { one_of = [] }\n",
-        expect![[r#"
+           |           ^^^^^^
         x.toml:6:22: `one_of` is empty: list at least one value
          6 | members = { one_of = [] }
-           |                      ^^"#]],
-    );
-    assert_line_rejected(
-        "[cluster]\nmembers = { any_of = [1] }\n",
-        expect![[r#"
+           |                      ^^
         x.toml:6:11: missing key `one_of` in the inline table: expected an array of values
          6 | members = { any_of = [1] }
-           |           ^^^^^^^^^^^^^^^^"#]],
-    );
-    assert_rejected(
-        "cluster = 3\nformat = 1\nname = \"x\"\n",
-        expect![[r#"
+           |           ^^^^^^^^^^^^^^^^
+    "#]]
+    .assert_eq(&errors);
+    let errors = errors_of_files(&["cluster = 3\nformat = 1\nname = \"x\"\n"]);
+    expect![[r#"
         x.toml:1:11: found 3, expected the table [cluster]
          1 | cluster = 3
-           |           ^"#]],
-    );
+           |           ^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]
 fn unknown_name_errors_list_the_valid_names() {
-    assert_rejected(
-        "format = 1\nname = \"x\"\n[[load]]\nkind = \"putt\"\n",
-        expect![[r#"
-        x.toml:4:8: found "putt", expected one of "mixed", "put", "get", "get-serializable", "range", "range-serializable", "delete", "txn", "cas-chain", "register", "lease", "lock", "election", "watch", "compaction", "checkpoint", "backup", "auth", "txn-read", "auth-login", "range-selected", "bulk"
-         4 | kind = "putt"
-           |        ^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "target = \"everybody\"\n",
-        expect![[r#"
-        x.toml:5:10: found "everybody", expected one of "any", "each-member", "leader", "follower"
-         5 | target = "everybody"
-           |          ^^^^^^^^^^^"#]],
-    );
     assert_error_prefix(
         "[[fault]]\ndo = \"explode\"\nfrom = \"1s\"\n",
         "x.toml:6:6: found \"explode\", expected one of \"crash\", ",
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\nnode = \"m4\"\nfrom = \"1s\"\n",
-        expect![[r#"
-        x.toml:7:8: found "m4", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
-         7 | node = "m4"
-           |        ^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\nnode = \"cut.target\"\nfrom = \"1s\"\n",
-        expect![[r#"
-        x.toml:7:8: found "cut.target", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
-         7 | node = "cut.target"
-           |        ^^^^^^^^^^^^"#]],
     );
     assert_error_prefix(
         "[expect]\npass = [\"raft.*\", \"raff.*\"]\n",
@@ -264,163 +195,129 @@ fn unknown_name_errors_list_the_valid_names() {
         "[expect]\nsometimes = [\"leader.lost\"]\n",
         "x.toml:6:14: found \"leader.lost\", expected one of \"leader.elected\", ",
     );
+    let errors = errors_of_files(&["format = 1\nname = \"x\"\n[[load]]\nkind = \"putt\"\n"]);
+    expect![[r#"
+        x.toml:4:8: found "putt", expected one of "mixed", "put", "get", "get-serializable", "range", "range-serializable", "delete", "txn", "cas-chain", "register", "lease", "lock", "election", "watch", "compaction", "checkpoint", "backup", "auth", "txn-read", "auth-login", "range-selected", "bulk"
+         4 | kind = "putt"
+           |        ^^^^^^
+    "#]]
+    .assert_eq(&errors);
+    let errors = errors_of_lines(&[
+        "target = \"everybody\"\n",
+        "[[fault]]\ndo = \"pause\"\nnode = \"m4\"\nfrom = \"1s\"\n",
+        "[[fault]]\ndo = \"pause\"\nnode = \"cut.target\"\nfrom = \"1s\"\n",
+    ]);
+    expect![[r#"
+        x.toml:5:10: found "everybody", expected one of "any", "each-member", "leader", "follower"
+         5 | target = "everybody"
+           |          ^^^^^^^^^^^
+        x.toml:7:8: found "m4", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
+         7 | node = "m4"
+           |        ^^^^
+        x.toml:7:8: found "cut.target", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
+         7 | node = "cut.target"
+           |        ^^^^^^^^^^^^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]
 fn impossible_combinations_are_rejected() {
-    assert_line_rejected(
+    let pause = "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n";
+    let errors = errors_of_lines(&[
         "rate = 5\npause = \"1s\"\n",
-        expect![[r#"
+        "[time]\nsafety = \"5s\"\n[[fault]]\ndo = \"pause\"\nfrom = \"6s\"\n",
+        "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"2s\"\n",
+        "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"4s\"\nfor = \"1s\"\n",
+        "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nevery = \"1s\"\n",
+        "[[fault]]\ndo = \"pause\"\n",
+        "[[fault]]\ndo = \"partition\"\nshape = \"split\"\nsize = 3\nfrom = \"1s\"\n",
+        "[cluster]\nmembers = [1, 5]\n[[fault]]\ndo = \"partition\"\nshape = \"bridge\"\nfrom = \"1s\"\n",
+        "[[fault]]\nid = \"m1\"\ndo = \"pause\"\nfrom = \"1s\"\n",
+        "[[fault]]\nid = \"Cut it\"\ndo = \"pause\"\nfrom = \"1s\"\n",
+        &format!("{pause}{pause}"),
+    ]);
+    expect![[r#"
         x.toml:3:1: `rate` and `pause` cannot be combined: use only one of them
          3 | [[load]]
-           | ^^^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[time]\nsafety = \"5s\"\n[[fault]]\ndo = \"pause\"\nfrom = \"6s\"\n",
-        expect![[r#"
+           | ^^^^^^^^
         x.toml:9:8: this fault would never start, because faults stop by 5 s: use an earlier `from`, or raise `safety` in [time]
          9 | from = "6s"
-           |        ^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"2s\"\n",
-        expect![[r#"
+           |        ^^^^
         x.toml:8:9: `until` must be later than `from`, for every value in their ranges
          8 | until = "2s"
-           |         ^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"4s\"\nfor = \"1s\"\n",
-        expect![[r#"
+           |         ^^^^
         x.toml:5:1: the fault has more than one end: use only one of `for`, `until` and `restart_after`
          5 | [[fault]]
-           | ^^^^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nevery = \"1s\"\n",
-        expect![[r#"
+           | ^^^^^^^^^
         x.toml:5:1: `every` requires `repeat`, and a `from` that is a time rather than a condition
          5 | [[fault]]
-           | ^^^^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"pause\"\n",
-        expect![[r#"
+           | ^^^^^^^^^
         x.toml:5:1: missing key `from` in [[fault]]: expected a time such as "5s", or { when = "leader.last > 20" }
          5 | [[fault]]
-           | ^^^^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\ndo = \"partition\"\nshape = \"split\"\nsize = 3\nfrom = \"1s\"\n",
-        expect![[r#"
+           | ^^^^^^^^^
         x.toml:8:8: `size` is too large: 3 must be less than the smallest cluster size, which is 3
          8 | size = 3
-           |        ^"#]],
-    );
-    assert_line_rejected(
-        "[cluster]\nmembers = [1, 5]\n[[fault]]\ndo = \"partition\"\nshape = \"bridge\"\nfrom = \"1s\"\n",
-        expect![[r#"
-            x.toml:9:9: the shape "bridge" requires at least 3 members in every run: raise `members` in [cluster]
-             9 | shape = "bridge"
-               |         ^^^^^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\nid = \"m1\"\ndo = \"pause\"\nfrom = \"1s\"\n",
-        expect![[r#"
+           |        ^
+        x.toml:9:9: the shape "bridge" requires at least 3 members in every run: raise `members` in [cluster]
+         9 | shape = "bridge"
+           |         ^^^^^^^^
         x.toml:6:6: the fault ID "m1" is reserved: choose another
          6 | id = "m1"
-           |      ^^^^"#]],
-    );
-    assert_line_rejected(
-        "[[fault]]\nid = \"Cut it\"\ndo = \"pause\"\nfrom = \"1s\"\n",
-        expect![[r#"
+           |      ^^^^
         x.toml:6:6: found "Cut it", expected an ID such as "cut": a lowercase letter, then lowercase letters, digits or hyphens
          6 | id = "Cut it"
-           |      ^^^^^^^^"#]],
-    );
-    let pause = "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n";
-    assert_line_rejected(
-        &format!("{pause}{pause}"),
-        expect![[r#"
+           |      ^^^^^^^^
         x.toml:10:6: duplicate fault ID "a": each fault needs its own
          10 | id = "a"
-            |      ^^^"#]],
-    );
+            |      ^^^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]
 fn condition_errors_point_at_the_invalid_token() {
-    let assert_condition_rejected = |condition: &str, expected: Expect| {
-        let line =
-            "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n[[fault]]\ndo = \"pause\"\n";
-        assert_line_rejected(
-            &format!("{line}from = {{ when = \"{condition}\" }}\n"),
-            expected,
-        );
-    };
-    assert_condition_rejected(
+    let errors = errors_of_conditions(&[
         "",
-        expect![[r#"
+        "leader.last >",
+        "leader.last > much",
+        "leader.lst > 5",
+        "b.target.last > 5",
+        "a.last > 5",
+        "m4.last > 5",
+        "leader.last > 5 or leader.term > 2",
+        "5",
+    ]);
+    expect![[r#"
         x.toml:11:18: found the end of the condition, expected a number or a variable such as `leader.last`
          11 | from = { when = "" }
-            |                  ^"#]],
-    );
-    assert_condition_rejected(
-        "leader.last >",
-        expect![[r#"
+            |                  ^
         x.toml:11:30: found the end of the condition, expected a number or a variable such as `leader.last`
          11 | from = { when = "leader.last >" }
-            |                              ^"#]],
-    );
-    assert_condition_rejected(
-        "leader.last > much",
-        expect![[r#"
+            |                              ^
         x.toml:11:32: found `much`, expected a number or a variable such as `leader.last`
          11 | from = { when = "leader.last > much" }
-            |                                ^^^^"#]],
-    );
-    assert_condition_rejected(
-        "leader.lst > 5",
-        expect![[r#"
+            |                                ^^^^
         x.toml:11:25: `leader` has no field `lst`: expected one of term, committed, applied, last, durable, revision, compacted, leads, runs, checkpoints, snapshots
          11 | from = { when = "leader.lst > 5" }
-            |                         ^^^"#]],
-    );
-    assert_condition_rejected(
-        "b.target.last > 5",
-        expect![[r#"
+            |                         ^^^
         x.toml:11:18: found `b.target`, expected one of cluster, leader, m1, m2, m3, a, a.target (a fault must be defined before it is referenced)
          11 | from = { when = "b.target.last > 5" }
-            |                  ^^^^^^^^"#]],
-    );
-    assert_condition_rejected(
-        "a.last > 5",
-        expect![[r#"
+            |                  ^^^^^^^^
         x.toml:11:20: `a` has no field `last`: expected one of begun, over
          11 | from = { when = "a.last > 5" }
-            |                    ^^^^"#]],
-    );
-    assert_condition_rejected(
-        "m4.last > 5",
-        expect![[r#"
+            |                    ^^^^
         x.toml:11:18: found `m4`, expected one of cluster, leader, m1, m2, m3, a, a.target (a fault must be defined before it is referenced)
          11 | from = { when = "m4.last > 5" }
-            |                  ^^"#]],
-    );
-    assert_condition_rejected(
-        "leader.last > 5 or leader.term > 2",
-        expect![[r#"
+            |                  ^^
         x.toml:11:34: found `or`, expected `and` or the end of the condition
          11 | from = { when = "leader.last > 5 or leader.term > 2" }
-            |                                  ^^"#]],
-    );
-    assert_condition_rejected(
-        "5",
-        expect![[r#"
+            |                                  ^^
         x.toml:11:18: found the end of the condition, expected one of <, <=, ==, !=, >=, >
          11 | from = { when = "5" }
-            |                  ^"#]],
-    );
+            |                  ^
+    "#]]
+    .assert_eq(&errors);
 }
 
 #[test]

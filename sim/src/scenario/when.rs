@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use toml::de::DeTable;
 
-use super::source::{ScenarioError, Source};
+use super::source::{Parsed, ScenarioError, Source};
 use super::table::{Table, Value};
 use crate::plan::{Comparison, Field, Predicate, Relation, Subject, Term};
 
@@ -68,10 +68,8 @@ impl Names<'_> {
 
     fn subjects(&self) -> String {
         let members = (1..=self.members).map(|number| format!("m{number}"));
-        let faults = self
-            .faults
-            .iter()
-            .flat_map(|id| [id.clone(), format!("{id}.target")]);
+        let faults = self.faults.iter();
+        let faults = faults.flat_map(|id| [id.clone(), format!("{id}.target")]);
         let fixed = ["cluster".to_owned(), "leader".to_owned()];
         let all: Vec<_> = fixed.into_iter().chain(members).chain(faults).collect();
         all.join(", ")
@@ -94,9 +92,8 @@ fn term(term: Term, ids: &[String]) -> String {
         return term.plus.to_string();
     };
     let mut fields = FIELDS.iter().chain(CLUSTER_FIELDS).chain(FAULT_FIELDS);
-    let (field_name, _) = fields
-        .find(|(_, it)| *it == field)
-        .expect("every field has a name");
+    let found = fields.find(|(_, it)| *it == field);
+    let (field_name, _) = found.expect("every field has a name");
     let subject_name = match subject {
         Subject::Cluster => "cluster".to_owned(),
         Subject::Leader => "leader".to_owned(),
@@ -114,22 +111,21 @@ fn term(term: Term, ids: &[String]) -> String {
 }
 
 /// Parses a condition. Fault references become indexes into `names.faults`.
-pub(super) fn read(value: Value<'_>, names: &Names<'_>) -> Result<Predicate, ScenarioError> {
+pub(super) fn read(value: Value<'_>, names: &Names<'_>) -> Parsed<Predicate> {
     let text = value.text("a condition such as \"leader.last > 20\"")?;
     let tokens = tokenize(text);
     let mut rest = &tokens[..];
+    let parser = Parser { value, names, text };
     let mut comparisons = Vec::new();
     loop {
-        let (comparison, remaining) = read_comparison(value, names, text, rest)?;
+        let (comparison, remaining) = parser.comparison(rest)?;
         comparisons.push(comparison);
         rest = match remaining {
             [] => break,
             [("and", _), remaining @ ..] => remaining,
             [(token, span), ..] => {
-                return Err(value.error_within(
-                    span.clone(),
-                    format!("found `{token}`, expected `and` or the end of the condition"),
-                ));
+                let expected = "`and` or the end of the condition";
+                return Err(parser.unexpected(token, span, expected));
             }
         };
     }
@@ -151,138 +147,102 @@ fn tokenize(text: &str) -> Vec<(&str, Range<usize>)> {
 
 type Tokens<'t> = [(&'t str, Range<usize>)];
 
-fn read_comparison<'w, 't>(
-    value: Value<'_>,
-    names: &Names<'_>,
-    text: &str,
-    tokens: &'w Tokens<'t>,
-) -> Result<(Comparison, &'w Tokens<'t>), ScenarioError> {
-    let (left, rest) = read_term(value, names, text, tokens)?;
-    match rest {
-        [] | [("and", _), ..] if left.shown.is_some() => {
-            let comparison = Comparison {
-                left,
-                relation: Relation::NotEqual,
-                right: Term {
-                    shown: None,
-                    plus: 0,
-                },
-            };
-            Ok((comparison, rest))
-        }
-        [(token, span), rest @ ..] => {
-            let known = RELATIONS.iter().find(|(name, _)| name == token);
-            let Some((_, relation)) = known else {
-                let message = format!("found `{token}`, expected one of <, <=, ==, !=, >=, >");
-                return Err(value.error_within(span.clone(), message));
-            };
-            let (right, rest) = read_term(value, names, text, rest)?;
-            let relation = *relation;
-            let comparison = Comparison {
-                left,
-                relation,
-                right,
-            };
-            Ok((comparison, rest))
-        }
-        [] => Err(missing(value, text, "one of <, <=, ==, !=, >=, >")),
-    }
+const A_RELATION: &str = "one of <, <=, ==, !=, >=, >";
+const A_TERM: &str = "a number or a variable such as `leader.last`";
+
+/// A recursive descent parser. Each rule returns its result and the remaining tokens.
+struct Parser<'a> {
+    value: Value<'a>,
+    names: &'a Names<'a>,
+    text: &'a str,
 }
 
-fn missing(value: Value<'_>, text: &str, expected: &str) -> ScenarioError {
-    let end = text.len().saturating_sub(1)..text.len();
-    value.error_within(
-        end,
-        format!("found the end of the condition, expected {expected}"),
-    )
-}
-
-fn read_term<'w, 't>(
-    value: Value<'_>,
-    names: &Names<'_>,
-    text: &str,
-    tokens: &'w Tokens<'t>,
-) -> Result<(Term, &'w Tokens<'t>), ScenarioError> {
-    let [(token, span), rest @ ..] = tokens else {
-        let expected = "a number or a variable such as `leader.last`";
-        return Err(missing(value, text, expected));
-    };
-    if let Ok(number) = token.parse::<i64>() {
-        let term = Term {
-            shown: None,
-            plus: number,
-        };
-        return Ok((term, rest));
-    }
-    let variable = Some(read_variable(value, names, token, span)?);
-    match rest {
-        [(sign @ ("+" | "-"), _), rest @ ..] => {
-            let [(token, span), rest @ ..] = rest else {
-                return Err(missing(value, text, "a number"));
-            };
-            let Ok(number) = token.parse::<i32>() else {
-                let message = format!("found `{token}`, expected a number");
-                return Err(value.error_within(span.clone(), message));
-            };
-            let number = i64::from(number);
-            let plus = if *sign == "+" { number } else { -number };
-            Ok((
-                Term {
-                    shown: variable,
-                    plus,
-                },
-                rest,
-            ))
-        }
-        _ => Ok((
-            Term {
-                shown: variable,
-                plus: 0,
+impl Parser<'_> {
+    fn comparison<'t>(&self, tokens: &'t Tokens<'t>) -> Parsed<(Comparison, &'t Tokens<'t>)> {
+        let (left, rest) = self.term(tokens)?;
+        let (relation, (right, rest)) = match rest {
+            [] | [("and", _), ..] if left.shown.is_some() => {
+                (Relation::NotEqual, (Term::constant(0), rest))
+            }
+            [(token, span), rest @ ..] => match RELATIONS.iter().find(|(name, _)| name == token) {
+                Some((_, relation)) => (*relation, self.term(rest)?),
+                None => return Err(self.unexpected(token, span, A_RELATION)),
             },
-            rest,
-        )),
+            [] => return Err(self.missing(A_RELATION)),
+        };
+        let comparison = Comparison {
+            left,
+            relation,
+            right,
+        };
+        Ok((comparison, rest))
     }
-}
 
-fn read_variable(
-    value: Value<'_>,
-    names: &Names<'_>,
-    token: &str,
-    span: &Range<usize>,
-) -> Result<(Subject, Field), ScenarioError> {
-    let Some((subject_name, field_name)) = token.rsplit_once('.') else {
-        let message =
-            format!("found `{token}`, expected a number or a variable such as `leader.last`");
-        return Err(value.error_within(span.clone(), message));
-    };
-    let member = names.member(subject_name).map(Subject::Member);
-    let fault = |id: &str| names.fault(id).map(Subject::TargetOf);
-    let (subject, fields) = match subject_name {
-        "cluster" => (Some(Subject::Cluster), CLUSTER_FIELDS),
-        "leader" => (Some(Subject::Leader), FIELDS),
-        _ if member.is_some() => (member, FIELDS),
-        _ => match subject_name.strip_suffix(".target") {
-            Some(id) => (fault(id), FIELDS),
-            None => (fault(subject_name), FAULT_FIELDS),
-        },
-    };
-    let Some(subject) = subject else {
-        let message = format!(
-            "found `{subject_name}`, expected one of {} (a fault must be defined before it is referenced)",
-            names.subjects()
-        );
-        return Err(value.error_within(span.start..span.start + subject_name.len(), message));
-    };
-    let field = fields.iter().find(|(name, _)| *name == field_name);
-    let Some((_, field)) = field else {
-        let known: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
-        let message = format!(
-            "`{subject_name}` has no field `{field_name}`: expected one of {}",
-            known.join(", ")
-        );
-        return Err(value.error_within(span.start + subject_name.len() + 1..span.end, message));
-    };
-    Ok((subject, *field))
+    fn unexpected(&self, token: &str, span: &Range<usize>, expected: &str) -> ScenarioError {
+        let message = format!("found `{token}`, expected {expected}");
+        self.value.error_within(span.clone(), message)
+    }
+
+    fn missing(&self, expected: &str) -> ScenarioError {
+        let end = self.text.len().saturating_sub(1)..self.text.len();
+        let message = format!("found the end of the condition, expected {expected}");
+        self.value.error_within(end, message)
+    }
+
+    fn term<'t>(&self, tokens: &'t Tokens<'t>) -> Parsed<(Term, &'t Tokens<'t>)> {
+        let [(token, span), rest @ ..] = tokens else {
+            return Err(self.missing(A_TERM));
+        };
+        if let Ok(number) = token.parse() {
+            return Ok((Term::constant(number), rest));
+        }
+        let variable = self.variable(token, span)?;
+        let [(sign @ ("+" | "-"), _), rest @ ..] = rest else {
+            return Ok((Term::variable(variable, 0), rest));
+        };
+        let [(token, span), rest @ ..] = rest else {
+            return Err(self.missing("a number"));
+        };
+        let Ok(number) = token.parse::<i32>().map(i64::from) else {
+            return Err(self.unexpected(token, span, "a number"));
+        };
+        let plus = if *sign == "+" { number } else { -number };
+        Ok((Term::variable(variable, plus), rest))
+    }
+
+    fn variable(&self, token: &str, span: &Range<usize>) -> Parsed<(Subject, Field)> {
+        let Self { value, names, .. } = self;
+        let Some((subject_name, field_name)) = token.rsplit_once('.') else {
+            return Err(self.unexpected(token, span, A_TERM));
+        };
+        let member = names.member(subject_name).map(Subject::Member);
+        let fault = |id: &str| names.fault(id).map(Subject::TargetOf);
+        let (subject, fields) = match subject_name {
+            "cluster" => (Some(Subject::Cluster), CLUSTER_FIELDS),
+            "leader" => (Some(Subject::Leader), FIELDS),
+            _ if member.is_some() => (member, FIELDS),
+            _ => match subject_name.strip_suffix(".target") {
+                Some(id) => (fault(id), FIELDS),
+                None => (fault(subject_name), FAULT_FIELDS),
+            },
+        };
+        let Some(subject) = subject else {
+            let (known, end) = (names.subjects(), span.start + subject_name.len());
+            let expected =
+                format!("one of {known} (a fault must be defined before it is referenced)");
+            return Err(self.unexpected(subject_name, &(span.start..end), &expected));
+        };
+        let field = fields.iter().find(|(name, _)| *name == field_name);
+        let Some((_, field)) = field else {
+            let known: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
+            let message = format!(
+                "`{subject_name}` has no field `{field_name}`: expected one of {}",
+                known.join(", ")
+            );
+            return Err(value.error_within(span.start + subject_name.len() + 1..span.end, message));
+        };
+        Ok((subject, *field))
+    }
 }
 
 /// Parses a standalone condition, such as one typed into the debugger, for a cluster of `members`

@@ -5,7 +5,7 @@
 //! that equal the `base = "plain"` defaults are omitted.
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
-use super::load::{TARGETS, extra_keys};
+use super::load::{TARGETS, extra_keys, extra_slot};
 use super::plan::FOREVER_NS;
 use super::{FORMAT, settings, when};
 use crate::decisions::RandomSources;
@@ -22,20 +22,15 @@ const COMMENT_WIDTH: usize = 118;
 /// Returns the text of a scenario that reproduces `case`. `about` becomes the file's opening
 /// comment.
 pub fn write(name: &str, about: &str, case: &Case) -> String {
-    let Case {
-        seed,
-        chance: sources,
-        policies,
-        options,
-    } = case;
+    let (seed, sources, options) = (case.seed, case.chance, &case.options);
     let mut text = comment(about);
     text += &format!("format = {FORMAT}\nname = \"{name}\"\nbase = \"plain\"\nseed = {seed}\n");
-    if *sources != RandomSources::ALL {
+    if sources != RandomSources::ALL {
         let names = sources.names().map(|name| format!("\"{name}\""));
         let names: Vec<_> = names.collect();
         text += &format!("chance = [{}]\n", names.join(", "));
     }
-    text += &settings::write(options, policies);
+    text += &settings::write(options, &case.policies);
     for group in &options.load.groups {
         text += &load(group);
     }
@@ -74,32 +69,19 @@ fn load(group: &Group) -> String {
             text += &format!("{key} = {}\n", unit.format(number as i64));
         }
     };
-    add(
-        "clients",
-        group.clients,
-        default.clients,
-        Unit::Count(1, 100),
-    );
-    add("keys", group.keys, default.keys, Unit::Count(1, 20));
-    let bytes = Unit::Bytes(1, 1_000_000);
-    add(
-        "value_bytes",
-        group.value_bytes_max,
-        default.value_bytes_max,
-        bytes,
-    );
+    let (count, bytes) = (Unit::Count(1, 100), Unit::Bytes(1, 1_000_000));
+    add("clients", group.clients, default.clients, count);
+    add("keys", group.keys, default.keys, count);
+    let (value_bytes, default_bytes) = (group.value_bytes_max, default.value_bytes_max);
+    add("value_bytes", value_bytes, default_bytes, bytes);
     let pause_ns = match group.work {
         Work::Watch(_) => SECOND as u64 / 100,
         _ => default.think_ns,
     };
     add("pause", group.think_ns, pause_ns, Unit::Duration(1));
     for &(key, unit) in extra_keys(&group.work) {
-        add(
-            key,
-            extra_value(&group.work, key),
-            extra_value(&default.work, key),
-            unit,
-        );
+        let value = |work: &Work| extra_slot(&mut work.clone(), key).get().unwrap_or(0);
+        add(key, value(&group.work), value(&default.work), unit);
     }
     if group.target != default.target {
         text += &format!("target = \"{}\"\n", name(TARGETS, &group.target));
@@ -110,24 +92,6 @@ fn load(group: &Group) -> String {
         text += &format!("start = \"{}\"\n", watch_start(start));
     }
     text
-}
-
-/// Returns the value of a `[[load]]` key that is specific to a workload kind.
-fn extra_value(work: &Work, key: &str) -> u64 {
-    match (work, key) {
-        (Work::Mixed { compaction_ppm, .. }, "compactions") => u64::from(*compaction_ppm),
-        (Work::Mixed { lease_ppm, .. }, "leases") => u64::from(*lease_ppm),
-        (Work::Mixed { lease_ttl_max, .. }, _) => *lease_ttl_max,
-        (Work::Lease(session) | Work::Lock(session) | Work::Election(session), key) => match key {
-            "ttl" => session.ttl_max,
-            "hold" => session.hold_ns,
-            _ => u64::from(session.silent_ppm),
-        },
-        (Work::Watch(watch), "watches") => watch.watches_max,
-        (Work::Watch(watch), _) => u64::from(watch.restless_ppm),
-        (Work::Compaction { behind_max }, _) => *behind_max,
-        (other, _) => unreachable!("{other:?} has no {key}"),
-    }
 }
 
 fn watch_start(start: WatchStart) -> String {
@@ -146,25 +110,15 @@ fn watch_start(start: WatchStart) -> String {
 /// Returns a unique ID for each fault: the name of its kind, with a numeric suffix if the plan has
 /// several of that kind.
 fn ids(plan: &[Fault]) -> Vec<String> {
-    let of_kind = |fault: &Fault| {
-        let same = plan.iter().filter(|it| it.kind.name() == fault.kind.name());
-        same.count()
-    };
-    let mut ids: Vec<String> = Vec::new();
-    for fault in plan {
+    let id = |(number, fault): (usize, &Fault)| {
         let kind = fault.kind.name();
-        let before = ids.iter().filter(|id| {
-            let number = id
-                .strip_prefix(kind)
-                .and_then(|rest| rest.strip_prefix('-'));
-            number.is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()))
-        });
-        ids.push(match of_kind(fault) {
+        let count = |faults: &[Fault]| faults.iter().filter(|it| it.kind.name() == kind).count();
+        match count(plan) {
             1 => kind.to_owned(),
-            _ => format!("{kind}-{}", before.count() + 1),
-        });
-    }
-    ids
+            _ => format!("{kind}-{}", count(&plan[..=number])),
+        }
+    };
+    plan.iter().enumerate().map(id).collect()
 }
 
 fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> String {
@@ -253,11 +207,8 @@ mod tests {
     /// Writes `case` as a scenario and parses it again. Returns the parsed case and the scenario
     /// text.
     fn round_trip(case: &Case) -> (Case, String) {
-        let text = write("x", "What is read again.", case);
-        let scenario = match Scenario::parse("x.toml", &text) {
-            Ok(scenario) => scenario,
-            Err(error) => panic!("{error}\n{text}"),
-        };
+        let text = write("x", "A round trip.", case);
+        let scenario = Scenario::parse("x.toml", &text).unwrap_or_else(|it| panic!("{it}\n{text}"));
         assert_eq!(scenario.seed, Some(case.seed));
         (scenario.case(case.seed), text)
     }
@@ -275,11 +226,8 @@ mod tests {
             for (fault, name) in read.options.plan.iter_mut().zip(names) {
                 fault.name = name;
             }
-            assert_eq!(
-                format!("{read:#?}"),
-                format!("{case:#?}"),
-                "seed {seed}\n{text}"
-            );
+            let (read, case) = (format!("{read:#?}"), format!("{case:#?}"));
+            assert_eq!(read, case, "seed {seed}\n{text}");
         }
     }
 
@@ -292,7 +240,7 @@ mod tests {
                 crate::shrink::normalize(&mut case.options);
                 let (read, text) = round_trip(&case);
                 assert_eq!(read.options.plan.len(), case.options.plan.len(), "{text}");
-                assert_eq!(write("x", "What is read again.", &read), text);
+                assert_eq!(write("x", "A round trip.", &read), text);
             }
         }
     }
