@@ -19,34 +19,37 @@ fn cluster(seed: u64) -> Cluster {
     cluster
 }
 
+/// Runs `task` with a new client until it completes.
+fn with_client<T: 'static>(
+    cluster: &mut Cluster,
+    task: impl AsyncFnOnce(Client) -> T + 'static,
+) -> T {
+    let client = cluster.client();
+    cluster.block_on(async move { task(client).await })
+}
+
+fn power_cycle(cluster: &mut Cluster) {
+    (0..3).for_each(|member| cluster.lose_power(member));
+    (0..3).for_each(|member| cluster.restart(member));
+}
+
 #[test]
 fn acknowledged_writes_survive_cluster_wide_power_loss() {
     for seed in 0..10 {
         let mut cluster = cluster(seed);
-        let client = cluster.client();
-        let put = cluster.block_on(async move {
+        with_client(&mut cluster, async |client| {
             for number in 0..50 {
-                client.put(format!("k{number}"), vec![b'v'; 4000]).await?;
+                let put = client.put(format!("k{number}"), vec![b'v'; 4000]);
+                put.await.unwrap();
             }
-            Ok::<_, Error>(())
         });
-        put.unwrap();
-        for member in 0..3 {
-            cluster.lose_power(member);
-        }
-        for member in 0..3 {
-            cluster.restart(member);
-        }
-        let client = cluster.client();
-        let kept = cluster.block_on(async move {
+        power_cycle(&mut cluster);
+        with_client(&mut cluster, async move |client| {
             for number in 0..50 {
-                if client.get(format!("k{number}")).await?.is_none() {
-                    return Ok(false);
-                }
+                let kept = client.get(format!("k{number}")).await.unwrap();
+                assert!(kept.is_some(), "seed {seed}");
             }
-            Ok::<_, Error>(true)
         });
-        assert_eq!(kept, Ok(true), "seed {seed}");
     }
 }
 
@@ -64,14 +67,8 @@ fn members_restart_from_a_purged_wal() {
             });
         }
         for _ in 0..4 {
-            let end = cluster.now() + SECOND;
-            cluster.run_until(end, |_| false);
-            for member in 0..3 {
-                cluster.lose_power(member);
-            }
-            for member in 0..3 {
-                cluster.restart(member);
-            }
+            cluster.run_for(SECOND);
+            power_cycle(&mut cluster);
         }
         let end = cluster.now() + 30 * SECOND;
         assert!(cluster.run_until(end, |cluster| cluster.leader().is_some()));
@@ -98,13 +95,8 @@ fn majority_serves_requests_when_the_leader_is_partitioned() {
     });
     assert!(written.is_ok());
     cluster.heal();
-    let client = cluster.client();
-    assert!(
-        cluster
-            .block_on(async move { client.get("k").await })
-            .unwrap()
-            .is_some()
-    );
+    let read = with_client(&mut cluster, async |client| client.get("k").await);
+    assert!(read.unwrap().is_some());
 }
 
 #[test]
@@ -117,10 +109,8 @@ fn watch_delivers_each_event_once_across_crashes() {
         cluster.spawn(async move {
             let mut watch = reader.watch("k", "l", 1);
             loop {
-                let event = watch.next().await;
-                task_received
-                    .borrow_mut()
-                    .push(event.kv.unwrap().mod_revision);
+                let kv = watch.next().await.kv.unwrap();
+                task_received.borrow_mut().push(kv.mod_revision);
             }
         });
         cluster.inject_crashes(SECOND);
@@ -136,16 +126,10 @@ fn watch_delivers_each_event_once_across_crashes() {
         });
         let end = cluster.now() + 60 * SECOND;
         let all = cluster.run_until(end, |_| received.borrow().last() >= Some(&last));
-        assert!(
-            all,
-            "seed {seed}: received {:?}, last {last}",
-            received.borrow()
-        );
         let received = received.borrow();
-        assert!(
-            received.windows(2).all(|pair| pair[1] == pair[0] + 1),
-            "seed {seed}: {received:?}"
-        );
+        assert!(all, "seed {seed}: received {received:?}, last {last}");
+        let is_gapless = received.windows(2).all(|pair| pair[1] == pair[0] + 1);
+        assert!(is_gapless, "seed {seed}: {received:?}");
     }
 }
 
@@ -204,23 +188,19 @@ async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell
     while !stop.get() {
         let current = client.get("count").await;
         let Ok(current) = current else { continue };
-        let text = current
-            .as_ref()
-            .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
-        let number: u64 = text.map_or(0, |text| text.parse().unwrap());
+        let number = current.as_ref().map_or(0, counter_value);
         let revision = current.map_or(0, |kv| kv.mod_revision);
         // The padding write below grows the WAL, so that old segments are purged and new members
         // need snapshots.
         let next = (number + 1).to_string();
         let added = client.put_if_unchanged("count", next, revision).await;
-        let padded = client.put("padding", vec![b'p'; 20_000]).await;
+        let _ = client.put("padding", vec![b'p'; 20_000]).await;
         let (acknowledged, unknown) = totals.get();
         match added {
             Ok(true) => totals.set((acknowledged + 1, unknown)),
             Err(Error::Unknown) => totals.set((acknowledged, unknown + 1)),
             _ => {}
         }
-        drop(padded);
         client.sleep(SECOND / 50).await;
     }
 }
@@ -286,33 +266,23 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
             });
         }
         stop.set(true);
-        assert!(
-            cluster.run_until_idle(60 * SECOND),
-            "seed {seed}: the workload did not stop"
-        );
+        let is_idle = cluster.run_until_idle(60 * SECOND);
+        assert!(is_idle, "seed {seed}: the workload did not stop");
         let settled = cluster.run_until(cluster.now() + 120 * SECOND, |cluster| {
             let contents = [3, 4, 5].map(|member| cluster.content(member));
             contents[0].is_some() && contents.iter().all(|content| *content == contents[0])
         });
-        assert!(
-            settled,
-            "seed {seed}: {:?}",
-            [3, 4, 5].map(|it| cluster.content(it))
-        );
-        let client = cluster.client();
-        let value = cluster.block_on(async move {
+        let contents = [3, 4, 5].map(|it| cluster.content(it));
+        assert!(settled, "seed {seed}: {contents:?}");
+        let value = with_client(&mut cluster, async |client| {
             loop {
                 if let Ok(kv) = client.get("count").await {
-                    return kv.unwrap().value;
+                    return counter_value(&kv.unwrap());
                 }
             }
         });
-        let value: u64 = std::str::from_utf8(&value).unwrap().parse().unwrap();
         let (acknowledged, unknown) = totals.get();
-        assert!(
-            acknowledged > 50,
-            "seed {seed}: only {acknowledged} acknowledged increments"
-        );
+        assert!(acknowledged > 50, "seed {seed}: {acknowledged} increments");
         assert!(
             (acknowledged..=acknowledged + unknown).contains(&value),
             "seed {seed}: {value}, acknowledged {acknowledged}, unknown {unknown}"
@@ -333,7 +303,7 @@ fn an_addition_is_lost() {
             let client = cluster.client();
             cluster.spawn(async move {
                 for _ in 0..rounds {
-                    let count = counter_value(client.get("count").await);
+                    let count = read_counter(&client).await;
                     client.note("adds");
                     let _ = client.put("count", (count + 1).to_string()).await;
                 }
@@ -342,14 +312,19 @@ fn an_addition_is_lost() {
         cluster.inject_crashes(SECOND);
         cluster.run_until_idle(300 * SECOND);
         let client = cluster.client();
-        let count = cluster.block_on(async move { counter_value(client.get("count").await) });
+        let count = cluster.block_on(async move { read_counter(&client).await });
         assert_eq!(count, 2 * rounds, "an addition was lost");
     });
 }
 
-fn counter_value(found: Result<Option<KeyValue>, Error>) -> u64 {
-    let kv = found.ok().flatten();
-    kv.map_or(0, |kv| str::from_utf8(&kv.value).unwrap().parse().unwrap())
+fn counter_value(kv: &KeyValue) -> u64 {
+    str::from_utf8(&kv.value).unwrap().parse().unwrap()
+}
+
+/// Reads the counter. A failed read counts as 0.
+async fn read_counter(client: &Client) -> u64 {
+    let kv = client.get("count").await.ok().flatten();
+    kv.as_ref().map_or(0, counter_value)
 }
 
 /// Fails on purpose with a cluster that is created outside of `embedded::check`.
@@ -381,9 +356,8 @@ fn run_failing_test(test: &str, case: Option<&str>) -> Vec<String> {
 
 /// Returns the text that follows `marker` on the first line that contains it.
 fn text_after<'t>(lines: &'t [String], marker: &str) -> &'t str {
-    let mut found = lines.iter().filter_map(|line| line.split_once(marker));
+    let found = lines.iter().find_map(|line| line.split_once(marker));
     found
-        .next()
         .unwrap_or_else(|| panic!("{marker:?} is missing in {lines:#?}"))
         .1
 }
@@ -394,11 +368,8 @@ fn failing_check_reports_a_minimized_reproducible_case() {
     let message = "assertion `left == right` failed: an addition was lost";
     assert!(lines.iter().any(|line| line == message), "{lines:#?}");
     let last = lines.last().unwrap();
-    let (case, command) = last
-        .strip_prefix("QUORATE_CASE='")
-        .unwrap()
-        .split_once("' ")
-        .unwrap();
+    let rest = last.strip_prefix("QUORATE_CASE='").unwrap();
+    let (case, command) = rest.split_once("' ").unwrap();
     assert_eq!(command, "cargo test -p quorate-sim an_addition_is_lost");
     // The minimized case needs no crash, and only one round per task.
     let (_, overrides) = case.split_once(',').unwrap();
@@ -411,17 +382,12 @@ fn failing_check_reports_a_minimized_reproducible_case() {
     let value = |line: usize, label| text_after(&headline[line..=line], label).trim();
     assert!(value(1, "Evidence:").starts_with(message), "{headline:#?}");
     assert_eq!(value(2, "Faults needed:"), "no random faults");
-    assert!(
-        value(3, "Where to look:").starts_with("sim/tests/embedded.rs:"),
-        "{headline:#?}"
-    );
+    let hint = value(3, "Where to look:");
+    assert!(hint.starts_with("sim/tests/embedded.rs:"), "{headline:#?}");
     assert_eq!(value(4, "Reproduce:"), last);
     let report = std::fs::read_to_string(text_after(&lines, "HTML report: ")).unwrap();
     assert!(report.contains("an addition was lost") && report.contains("put count = 1"));
-    assert!(
-        !report.contains("<b>addition"),
-        "the test name is escaped in the report"
-    );
+    assert!(!report.contains("<b>addition"), "the test name is escaped");
 
     let again = run_failing_test("an_addition_is_lost", Some(case));
     assert_eq!(again.last(), Some(last));
@@ -453,11 +419,7 @@ fn nondeterministic_test_is_not_shrunk() {
     });
     let panic = std::panic::catch_unwind(run).unwrap_err();
     assert_eq!(panic.downcast_ref(), Some(&"the first call fails"));
-    assert_eq!(
-        calls.get(),
-        2,
-        "a nondeterministic test is rerun once and not shrunk"
-    );
+    assert_eq!(calls.get(), 2, "the test is rerun only once");
 }
 
 #[test]
@@ -484,11 +446,8 @@ fn injected_faults_pause_tasks_stop_members_and_end() {
         });
         cluster.end_faults();
         assert!((0..3).all(|member| cluster.is_up(member)));
-        task_pauses += ticks
-            .borrow()
-            .windows(2)
-            .filter(|pair| pair[1] - pair[0] > SECOND)
-            .count();
+        let ticks = ticks.take();
+        task_pauses += ticks.windows(2).filter(|it| it[1] - it[0] > SECOND).count();
         let client = cluster.client();
         let written = cluster.block_on(async move {
             client.sleep(5 * SECOND).await;

@@ -55,11 +55,10 @@ fn random_seeds_pass_cover_every_property_and_are_deterministic() {
         assert!(count > 0 || is_recovery_test(kind), "{kind} never happened");
     }
     for report in run(DETERMINISM_STEP) {
+        let seed = report.seed;
         assert_eq!(
-            Some(&report.hash),
-            hashes.get(&report.seed),
-            "seed {} is not deterministic",
-            report.seed
+            report.hash, hashes[&seed],
+            "seed {seed} is not deterministic"
         );
     }
 }
@@ -128,16 +127,10 @@ fn a_run_that_misses_a_required_case_says_which_without_verbose() {
     let (code, text) = run_command(&[&path]);
     assert_eq!(code, Some(1), "{text}");
     let lines: Vec<_> = text.lines().collect();
-    assert!(
-        lines[0].starts_with("FAILED") && lines[0].contains("never tested"),
-        "{text}"
-    );
-    assert!(
-        lines[1].contains("uncovered, seeds 0..20") && lines[1].contains("disk.full"),
-        "{text}"
-    );
-    assert!(
-        lines[lines.len() - 1].contains(" -- run --seeds 0..20 "),
-        "{text}"
-    );
+    assert!(lines[0].starts_with("FAILED"), "{text}");
+    assert!(lines[0].contains("never tested"), "{text}");
+    assert!(lines[1].contains("uncovered, seeds 0..20"), "{text}");
+    assert!(lines[1].contains("disk.full"), "{text}");
+    let command = lines.last().unwrap();
+    assert!(command.contains(" -- run --seeds 0..20 "), "{text}");
 }

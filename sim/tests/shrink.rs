@@ -107,10 +107,8 @@ fn failures_are_grouped_by_bug() {
 #[test]
 fn latent_damage_is_traced_to_the_step_that_caused_it() {
     catch_panics();
-    for (search, step_kind) in bug_searches(&["B17", "B23"])
-        .iter()
-        .zip([StepKind::Sync, StepKind::Image])
-    {
+    let searches = bug_searches(&["B17", "B23"]);
+    for (search, step_kind) in searches.iter().zip([StepKind::Sync, StepKind::Image]) {
         let latent = (0..100).find_map(|seed| {
             let origin = search.with_bug(|| Origin::find(&search.case(seed)))?;
             origin.is_latent.then(|| (search.case(seed), origin))
@@ -118,10 +116,9 @@ fn latent_damage_is_traced_to_the_step_that_caused_it() {
         let (case, origin) = latent.unwrap();
         let (_, trigger_events) =
             search.with_bug(|| with_trigger_limit(usize::MAX, || run_case(&case, u64::MAX)));
+        let is_near = |event: &u64| event.abs_diff(origin.event) <= 1;
         assert!(
-            trigger_events
-                .iter()
-                .any(|it| it.abs_diff(origin.event) <= 1),
+            trigger_events.iter().any(is_near),
             "{origin:?}: {trigger_events:?}"
         );
         assert_eq!(origin.occasion, step_kind);
@@ -152,14 +149,9 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
 
 #[test]
 fn unwritable_output_directory_is_reported() {
-    let run = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
-        .args(["run", "--museum", "B06", "--seed", "0", "--json"])
-        .args(["--shrink-limit", "1s", "--out"])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/no-folder"))
-        .output()
-        .unwrap();
-    assert_eq!(run.status.code(), Some(1), "{run:?}");
-    let text = String::from_utf8(run.stdout).unwrap();
+    let out = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/not-a-directory");
+    let (code, text) = simulate("run --museum B06 --seed 0 --json --shrink-limit 1s", out);
+    assert_eq!(code, Some(1), "{text}");
     let last = text.lines().last().unwrap();
     let group: serde_json::Value = serde_json::from_str(last).expect(last);
     let reason = group["unexplained"].as_str().expect(last);
@@ -175,11 +167,13 @@ const LABELS: [&str; 5] = [
     "Reproduce:",
 ];
 
-/// Runs the simulator in the workspace root. Returns its exit code and stdout.
-fn simulate(arguments: &[&str]) -> (Option<i32>, String) {
+/// Runs the simulator in the workspace root, with the output directory `out`. Returns its exit code
+/// and stdout.
+fn simulate(arguments: &str, out: &str) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .args(arguments)
+        .args(arguments.split(' '))
+        .args(["--out", out])
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -231,30 +225,17 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
         ("B08", "1", "durable.recovered", "power loss"),
         ("B11", "1", "raft.monotone", ""),
     ] {
-        let (code, text) = simulate(&[
-            "run",
-            "--inject-bug",
-            bug,
-            "--seed",
-            seed,
-            "--shrink-limit",
-            "2s",
-            "--out",
-            out,
-        ]);
+        let command = format!("run --inject-bug {bug} --seed {seed} --shrink-limit 2s");
+        let (code, text) = simulate(&command, out);
         assert_eq!(code, Some(1), "{text}");
         assert!(text.lines().count() < 20, "{text}");
         let lines @ [anomaly, evidence, faults, hint, command] = headline(&text);
         let name = Property::find(property).unwrap().anomaly();
         assert_eq!(anomaly, format!("{name} ({property})"));
-        assert!(
-            faults.contains(fault) && !faults.contains("unknown"),
-            "{text}"
-        );
-        assert!(
-            hint.starts_with("event ") && hint.contains("core/src/"),
-            "{text}"
-        );
+        assert!(faults.contains(fault), "{text}");
+        assert!(!faults.contains("unknown"), "{text}");
+        assert!(hint.starts_with("event "), "{text}");
+        assert!(hint.contains("core/src/"), "{text}");
         assert_eq!(text.lines().last(), Some(command));
         assert_eq!(headline(&reproduce(command))[..2], [anomaly, evidence]);
 
@@ -271,30 +252,19 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
 #[test]
 fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/unanalyzed-failures");
-    let run = [
-        "run",
-        "--museum",
-        "B11",
-        "--seeds",
-        "0..16",
-        "--no-shrink",
-        "--out",
-        out,
-    ];
-    let (code, text) = simulate(&run);
+    let run = "run --museum B11 --seeds 0..16 --no-shrink";
+    let (code, text) = simulate(run, out);
     assert_eq!(code, Some(1), "{text}");
     let [anomaly, evidence, faults, hint, command] = headline(&text);
     assert!(faults.starts_with("unknown"), "{text}");
     assert!(hint.contains("a hint"), "{text}");
-    assert!(
-        detail(&text, "Failing seeds:").split(", ").count() > 4,
-        "{text}"
-    );
+    let seeds = detail(&text, "Failing seeds:");
+    assert!(seeds.split(", ").count() > 4, "{text}");
     assert_eq!(text.matches(anomaly).count(), 1, "{text}");
     assert_eq!(headline(&reproduce(command))[..2], [anomaly, evidence]);
 
     // The CI summary takes the same lines from the JSON output.
-    let (_, json) = simulate(&[&run[..], &["--json"]].concat());
+    let (_, json) = simulate(&format!("{run} --json"), out);
     let mut lines = json
         .lines()
         .map(|line| serde_json::from_str(line).expect(line));
@@ -306,16 +276,7 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
 #[test]
 fn shrink_starts_with_the_five_lines() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/shrunk-failures");
-    let (code, text) = simulate(&[
-        "shrink",
-        "0",
-        "--museum",
-        "B06",
-        "--time-limit",
-        "1s",
-        "--out",
-        out,
-    ]);
+    let (code, text) = simulate("shrink 0 --museum B06 --time-limit 1s", out);
     assert_eq!(code, Some(0), "{text}");
     let [anomaly, .., command] = headline(&text);
     assert_eq!(text.lines().last(), Some(command));

@@ -53,7 +53,7 @@ pub(super) fn name(record: &Record, choice: &RandomChoice) -> String {
         .and_then(|purpose| PURPOSES.get(purpose))
         .unwrap_or(&"other");
     let members = &record.members;
-    // A network stream's ID combines the member IDs of both ends of the link (see `network.rs`).
+    // A network stream's ID combines the member IDs of both ends of the link (see `crate::network`).
     let links = members
         .iter()
         .flat_map(|from| members.iter().map(move |to| (from, to)));

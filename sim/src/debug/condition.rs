@@ -7,14 +7,7 @@ use crate::record::{EventIndex, Record};
 /// Returns whether `predicate` is true after the given event. A comparison with an unavailable
 /// value is false.
 pub(super) fn holds(record: &Record, predicate: &Predicate, event_index: EventIndex) -> bool {
-    predicate.comparisons.iter().all(|comparison| {
-        let values = value(record, comparison.left, event_index).zip(value(
-            record,
-            comparison.right,
-            event_index,
-        ));
-        values.is_some_and(|(left, right)| comparison.relation.holds(left, right))
-    })
+    predicate.holds(|term| value(record, term, event_index))
 }
 
 /// Returns the first event after `after` at which `predicate` changes from false to true.
@@ -24,15 +17,11 @@ pub(super) fn next(
     after: EventIndex,
 ) -> Option<EventIndex> {
     let mut held = holds(record, predicate, after);
-    changes(record)
-        .into_iter()
-        .filter(|it| *it > after)
-        .find(|event_index| {
-            let holds = holds(record, predicate, *event_index);
-            let became_true = holds && !held;
-            held = holds;
-            became_true
-        })
+    let mut later = changes(record).into_iter().filter(|it| *it > after);
+    later.find(|&at| {
+        let held_before = std::mem::replace(&mut held, holds(record, predicate, at));
+        held && !held_before
+    })
 }
 
 /// Returns the last event before `before` at which `predicate` changed from false to true.
@@ -41,20 +30,13 @@ pub(super) fn last(
     predicate: &Predicate,
     before: EventIndex,
 ) -> Option<EventIndex> {
-    let mut earlier = changes(record)
-        .into_iter()
+    let changes = changes(record);
+    let holds_at = |position: usize| holds(record, predicate, changes[position]);
+    let earlier = 0..changes.partition_point(|it| *it < before);
+    let found = earlier
         .rev()
-        .filter(|it| *it < before)
-        .peekable();
-    while let Some(event_index) = earlier.next() {
-        let held = earlier
-            .peek()
-            .is_some_and(|it| holds(record, predicate, *it));
-        if !held && holds(record, predicate, event_index) {
-            return Some(event_index);
-        }
-    }
-    None
+        .find(|&it| holds_at(it) && (it == 0 || !holds_at(it - 1)));
+    found.map(|position| changes[position])
 }
 
 /// Returns, in order, the events at which any member's state changed.

@@ -13,10 +13,10 @@ mod tests;
 use quorate_core::types::MemberId;
 
 use crate::decisions::{self, Decision, Edits};
-use crate::evidence::Evidence;
 use crate::options::Case;
 use crate::record::path::PathSubject;
-use crate::record::{EventIndex, Record, record};
+use crate::record::summary::truncate;
+use crate::record::{EventIndex, EventLocation, Record, record};
 use crate::run::{SeedReport, run_at_most};
 
 /// The debugger's command reference. It fits on one screen.
@@ -96,12 +96,10 @@ impl Session {
                 let only_member = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
                 Ok(show::keys(self.record(), self.at(), only_member, None))
             }
-            "key" => Ok(show::keys(
-                self.record(),
-                self.at(),
-                None,
-                Some(required(rest, "a key")?.as_bytes()),
-            )),
+            "key" => {
+                let key = required(rest, "a key")?.as_bytes();
+                Ok(show::keys(self.record(), self.at(), None, Some(key)))
+            }
             "leases" => Ok(show::leases(self.record(), self.at())),
             "watches" => Ok(show::watchers(self.record(), self.at())),
             "changes" => self.changes(rest),
@@ -156,7 +154,7 @@ impl Session {
     }
 
     fn current_line(&self) -> String {
-        show::event(self.record(), self.at())
+        self.record().event_line(self.at())
     }
 
     fn member(&self, name: &str) -> Result<MemberId, String> {
@@ -193,6 +191,14 @@ impl Session {
         Ok(self.go_to(event_index))
     }
 
+    /// Returns the events after or before the current one, nearest first.
+    fn events_from_here(&self, is_forward: bool) -> Box<dyn Iterator<Item = EventIndex>> {
+        match is_forward {
+            true => Box::new(self.at() + 1..self.record().events.len()),
+            false => Box::new((0..self.at()).rev()),
+        }
+    }
+
     fn step(&mut self, rest: &str, is_forward: bool) -> Result<String, String> {
         let (mut steps, mut member) = (1, None);
         for word in rest.split_whitespace() {
@@ -203,15 +209,13 @@ impl Session {
         }
         let is_selected = |event_index: &EventIndex| {
             let location = self.record().events[*event_index].place;
-            member.is_none_or(|member| location == crate::record::EventLocation::Member(member))
+            member.is_none_or(|member| location == EventLocation::Member(member))
         };
         let steps = steps.max(1) - 1;
-        let found = match is_forward {
-            true => (self.at() + 1..self.record().events.len())
-                .filter(is_selected)
-                .nth(steps),
-            false => (0..self.at()).rev().filter(is_selected).nth(steps),
-        };
+        let found = self
+            .events_from_here(is_forward)
+            .filter(is_selected)
+            .nth(steps);
         let event_index = found.ok_or("not enough events in that direction")?;
         Ok(self.go_to(event_index))
     }
@@ -219,11 +223,8 @@ impl Session {
     fn find(&mut self, text: &str, is_forward: bool) -> Result<String, String> {
         let text = required(text, "the text to search for")?;
         let matches_text =
-            |event_index: &EventIndex| show::event(self.record(), *event_index).contains(text);
-        let found = match is_forward {
-            true => (self.at() + 1..self.record().events.len()).find(matches_text),
-            false => (0..self.at()).rev().find(matches_text),
-        };
+            |event_index: &EventIndex| self.record().event_line(*event_index).contains(text);
+        let found = self.events_from_here(is_forward).find(matches_text);
         let event_index =
             found.ok_or_else(|| format!("no event in that direction contains `{text}`"))?;
         Ok(self.go_to(event_index))
@@ -254,9 +255,7 @@ impl Session {
             let first = changes.find_map(|history| history.changes().next());
             first.is_some_and(|(event_index, _)| event_index <= at)
         };
-        let lines = members.filter(|id| {
-            only_member.map_or_else(|| has_joined(id), |only_member| only_member == *id)
-        });
+        let lines = members.filter(|id| only_member.map_or_else(|| has_joined(id), |it| it == *id));
         let lines = lines.map(|id| show::member(record, id, record.histories.members.at(&id, at)));
         let mut lines: Vec<_> = lines.collect();
         lines.sort_unstable();
@@ -266,48 +265,31 @@ impl Session {
     fn changes(&self, rest: &str) -> Result<String, String> {
         let record = self.record();
         let mut words = rest.split_whitespace();
-        let kind = required(
-            words.next().unwrap_or_default(),
-            "a member, `key KEY` or `lease N`",
-        )?;
+        let kind = words.next().unwrap_or_default();
+        let kind = required(kind, "a member, `key KEY` or `lease N`")?;
         let mut lines = Vec::new();
         match kind {
             "key" => {
                 let key = required(words.next().unwrap_or_default(), "a key")?;
                 let only_member = words.next().map(|name| self.member(name)).transpose()?;
                 let members = record.members.iter().map(|(id, _)| *id);
-                for id in
-                    members.filter(|id| only_member.is_none_or(|only_member| only_member == *id))
-                {
+                for id in members.filter(|id| only_member.is_none_or(|it| it == *id)) {
                     for (event_index, value) in record.changes_of_key(id, key.as_bytes()) {
-                        let value = value.map_or_else(
-                            || "deleted".to_owned(),
-                            |kv| {
-                                format!(
-                                    "= {} (revision {})",
-                                    crate::record::summary::truncate(&kv.value),
-                                    kv.mod_revision
-                                )
-                            },
-                        );
+                        let value = value.map_or("deleted".to_owned(), |kv| {
+                            format!("= {} (revision {})", truncate(&kv.value), kv.mod_revision)
+                        });
                         lines.push((event_index, format!("{}: {key} {value}", record.name(id))));
                     }
                 }
             }
             "lease" => {
                 let lease = words.next().unwrap_or_default();
-                let lease: i64 = lease
-                    .parse()
-                    .map_err(|_| format!("found `{lease}`, expected a lease ID"))?;
+                let lease: i64 = parse(lease, "expected a lease ID")?;
                 for (id, name) in &record.members {
                     let history = record.histories.leases.get(&(*id, lease));
-                    for (event_index, value) in
-                        history.into_iter().flat_map(|history| history.changes())
-                    {
-                        let value = value.map_or_else(
-                            || "removed".to_owned(),
-                            |it| format!("has TTL {} s", it.ttl),
-                        );
+                    for (event_index, value) in history.into_iter().flat_map(|it| it.changes()) {
+                        let value = value
+                            .map_or("removed".to_owned(), |it| format!("has TTL {} s", it.ttl));
                         lines.push((event_index, format!("{name}: lease {lease} {value}")));
                     }
                 }
@@ -315,9 +297,7 @@ impl Session {
             name => {
                 let id = self.member(name)?;
                 let history = record.histories.members.get(&id);
-                for (event_index, state) in
-                    history.into_iter().flat_map(|history| history.changes())
-                {
+                for (event_index, state) in history.into_iter().flat_map(|it| it.changes()) {
                     lines.push((event_index, show::member(record, id, state)));
                 }
             }
@@ -328,11 +308,8 @@ impl Session {
         lines.sort();
         let line = |(event_index, text): &(EventIndex, String)| {
             let event = &record.events[*event_index];
-            format!(
-                "{:>8} {:>11.6}  {text}",
-                event.number,
-                event.at_ns as f64 / 1e9
-            )
+            let seconds = event.at_ns as f64 / 1e9;
+            format!("{:>8} {seconds:>11.6}  {text}", event.number)
         };
         Ok(lines.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
@@ -350,10 +327,7 @@ impl Session {
                 )
             }
             Some(("entry", index)) => {
-                let index = index
-                    .trim()
-                    .parse()
-                    .map_err(|_| format!("found `{index}`, expected an index"))?;
+                let index = parse(index, "expected an index")?;
                 let terms = record.terms_of(index);
                 let term = terms
                     .last()
@@ -375,10 +349,8 @@ impl Session {
                 let id = u64::from_str_radix(id.trim(), 16).map_err(|_| {
                     format!("found `{id}`, expected a hexadecimal request ID such as 1f")
                 })?;
-                let operation_index = record.by_ticket(id);
-                PathSubject::Operation(
-                    operation_index.ok_or_else(|| format!("no request has the ID {id:x}"))?,
-                )
+                let unknown = || format!("no request has the ID {id:x}");
+                PathSubject::Operation(record.by_ticket(id).ok_or_else(unknown)?)
             }
             _ => return Err(format!("found `{rest}`, {expected}")),
         };
@@ -389,50 +361,34 @@ impl Session {
     }
 
     fn lines(&self, event_indexes: &[EventIndex]) -> String {
-        let lines = event_indexes
-            .iter()
-            .map(|event_index| show::event(self.record(), *event_index));
+        let record = self.record();
+        let lines = event_indexes.iter().map(|it| record.event_line(*it));
         lines.collect::<Vec<_>>().join("\n")
     }
 
     fn why(&self) -> Result<String, String> {
-        let failure = self
-            .report()
-            .failure
-            .as_ref()
-            .ok_or("this run passed: no property was violated")?;
-        let Evidence {
-            rule,
-            seen,
-            moments: event_indexes,
-            ..
-        } = self.record().evidence(failure);
+        let failure = self.report().failure.as_ref();
+        let failure = failure.ok_or("this run passed: no property was violated")?;
+        let evidence = self.record().evidence(failure);
+        let (rule, seen) = (evidence.rule, evidence.seen);
         Ok(format!(
             "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{}",
             failure.anomaly(),
             failure.checker,
-            self.lines(&event_indexes)
+            self.lines(&evidence.moments)
         ))
     }
 
     fn change(&mut self, rest: &str) -> Result<String, String> {
         let expected = "expected a choice number from `draws` and a value from 0 to 1";
         let (number, value) = rest.split_once(char::is_whitespace).ok_or(expected)?;
-        let number: usize = number
-            .parse()
-            .map_err(|_| format!("found `{number}`, {expected}"))?;
-        let fraction: f64 = value
-            .trim()
-            .parse()
-            .map_err(|_| format!("found `{value}`, {expected}"))?;
+        let number: usize = parse(number, expected)?;
+        let fraction: f64 = parse(value, expected)?;
         if !(0.0..=1.0).contains(&fraction) {
             return Err(format!("found `{value}`, {expected}"));
         }
-        let choice = *self
-            .record()
-            .draws
-            .get(number)
-            .ok_or_else(|| format!("there is no random choice {number}; `draws` lists them"))?;
+        let unknown = || format!("there is no random choice {number}; `draws` lists them");
+        let choice = *self.record().draws.get(number).ok_or_else(unknown)?;
         let decision = Decision {
             purpose: choice.purpose,
             node: choice.node,
@@ -441,11 +397,8 @@ impl Session {
         let current = &self.runs[self.current];
         let mut edits = current.edits.clone();
         edits.insert(decision, choices::value(fraction));
-        let description = format!(
-            "run {} with {} = {fraction}",
-            self.current,
-            choices::name(self.record(), &choice)
-        );
+        let name = choices::name(self.record(), &choice);
+        let description = format!("run {} with {name} = {fraction}", self.current);
         self.record_run(edits, description);
         let after = choice.after.min(self.record().events.len() - 1);
         self.go_to(after);
@@ -480,8 +433,11 @@ fn required<'t>(text: &'t str, what: &str) -> Result<&'t str, String> {
 fn count(text: &str, default: usize) -> Result<usize, String> {
     match text {
         "" => Ok(default),
-        text => text
-            .parse()
-            .map_err(|_| format!("found `{text}`, expected a number")),
+        text => parse(text, "expected a number"),
     }
+}
+
+fn parse<T: std::str::FromStr>(text: &str, expected: &str) -> Result<T, String> {
+    let parsed = text.trim().parse();
+    parsed.map_err(|_| format!("found `{text}`, {expected}"))
 }

@@ -1,17 +1,10 @@
 //! Formats events, members, keys, leases and watchers as text for the debugger.
 
-use std::fmt::Write as _;
-
 use quorate_core::types::MemberId;
 
 use crate::record::history::MemberState;
 use crate::record::summary::truncate;
 use crate::record::{EventIndex, Record};
-
-/// Formats an event as one line.
-pub(super) fn event(record: &Record, event_index: EventIndex) -> String {
-    record.event_line(event_index)
-}
 
 /// Lists `count` events before and after event `at`, which is marked with `>`.
 pub(super) fn around(record: &Record, at: EventIndex, count: usize) -> String {
@@ -19,7 +12,7 @@ pub(super) fn around(record: &Record, at: EventIndex, count: usize) -> String {
     let last = (at + count).min(record.events.len() - 1);
     let lines = (first..=last).map(|event_index| {
         let mark = if event_index == at { ">" } else { " " };
-        format!("{mark}{}", event(record, event_index))
+        format!("{mark}{}", record.event_line(event_index))
     });
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -73,17 +66,15 @@ pub(super) fn keys(
                 0 => String::new(),
                 lease => format!(", lease {lease}"),
             };
-            writeln!(
-                text,
-                "{}  {} = {}  (create revision {}, mod revision {}, version {}{lease})",
+            text += &format!(
+                "{}  {} = {}  (create revision {}, mod revision {}, version {}{lease})\n",
                 record.name(*member),
                 truncate(name),
                 truncate(&kv.value),
                 kv.create_revision,
                 kv.mod_revision,
                 kv.version
-            )
-            .expect("writing to a String cannot fail");
+            );
         }
     }
     or_none(text, "no such key")
@@ -98,22 +89,14 @@ pub(super) fn leases(record: &Record, at: EventIndex) -> String {
                 0 => String::new(),
                 remaining => format!(", {remaining} s left at the last lease checkpoint"),
             };
-            let mut keys = record
-                .histories
-                .keys
-                .iter()
-                .filter_map(|((owner, key), history)| {
-                    let is_attached = owner == member && history.at(at)?.lease == *id;
-                    is_attached.then(|| truncate(key))
-                });
-            let keys = keys.by_ref().collect::<Vec<_>>().join(", ");
-            writeln!(
-                text,
-                "{}  lease {id}: TTL {} s{remaining}; keys: {keys}",
-                record.name(*member),
-                lease.ttl
-            )
-            .expect("writing to a String cannot fail");
+            let keys = record.histories.keys.iter();
+            let keys = keys.filter_map(|((owner, key), history)| {
+                let is_attached = owner == member && history.at(at)?.lease == *id;
+                is_attached.then(|| truncate(key))
+            });
+            let keys = keys.collect::<Vec<_>>().join(", ");
+            let (member, ttl) = (record.name(*member), lease.ttl);
+            text += &format!("{member}  lease {id}: TTL {ttl} s{remaining}; keys: {keys}\n");
         }
     }
     or_none(text, "no leases")
@@ -125,8 +108,7 @@ pub(super) fn watchers(record: &Record, at: EventIndex) -> String {
     for (number, history) in record.histories.watchers.iter() {
         if let Some(state) = history.at(at) {
             let (member, watches) = (record.name(state.member), state.follows.join("; "));
-            writeln!(text, "watcher {number} at {member}: {watches}")
-                .expect("writing to a String cannot fail");
+            text += &format!("watcher {number} at {member}: {watches}\n");
         }
     }
     or_none(text, "no watcher is connected")

@@ -13,10 +13,8 @@ fn stepping_forward_and_back_restores_the_state() {
     let mut session = session();
     let end = session.execute("go end").unwrap();
     let middle = session.execute("go 2000").unwrap();
-    assert!(
-        middle.trim_start().starts_with("2000 ") || middle.trim_start().starts_with("2001 "),
-        "{middle}"
-    );
+    let number = middle.split_whitespace().next().unwrap();
+    assert!(["2000", "2001"].contains(&number), "{middle}");
     let states = session.execute("state").unwrap();
     assert_eq!(states.lines().count(), 3);
     session.execute("next 500").unwrap();
@@ -34,11 +32,8 @@ fn until_and_since_stop_where_the_condition_becomes_true() {
     let at = session.at();
     let committed = |session: &Session, at| {
         let states = session.record().histories.members.iter();
-        states
-            .filter_map(|(_, it)| it.at(at))
-            .filter(|it| it.leads)
-            .map(|it| it.committed)
-            .max()
+        let states = states.filter_map(|(_, it)| it.at(at));
+        states.filter(|it| it.leads).map(|it| it.committed).max()
     };
     assert!(committed(&session, at) >= Some(30));
     assert!(committed(&session, at - 1) < Some(30));
@@ -50,16 +45,11 @@ fn until_and_since_stop_where_the_condition_becomes_true() {
 #[test]
 fn path_traces_a_put_from_the_client_to_every_member() {
     let mut session = session();
-    let (operation, key) = session
-        .record()
-        .operations
-        .iter()
-        .find(|it| it.text.starts_with("put") && it.answer.is_some())
-        .map(|it| (it.clone(), it.keys[0].to_string()))
-        .unwrap();
-    let path = session
-        .execute(&format!("path request {:x}", operation.ticket.unwrap()))
-        .unwrap();
+    let mut operations = session.record().operations.iter();
+    let put = operations.find(|it| it.text.starts_with("put") && it.answer.is_some());
+    let (ticket, key) = put.map(|it| (it.ticket, it.keys[0].to_string())).unwrap();
+    let command = format!("path request {:x}", ticket.unwrap());
+    let path = session.execute(&command).unwrap();
     for step in [
         "sends a request to m",
         "queues WAL write",
@@ -70,12 +60,9 @@ fn path_traces_a_put_from_the_client_to_every_member() {
         assert!(path.contains(step), "no `{step}` in\n{path}");
     }
     let changes = session.execute(&format!("changes key {key}")).unwrap();
-    assert!(
-        ["m1", "m2", "m3"]
-            .iter()
-            .all(|member| changes.contains(member)),
-        "{changes}"
-    );
+    for member in ["m1", "m2", "m3"] {
+        assert!(changes.contains(member), "{changes}");
+    }
 }
 
 #[test]
@@ -89,13 +76,10 @@ fn changed_choice_forks_the_run_at_that_point() {
     // changes the length.
     let number = choices.iter().position(is_client).unwrap() + 1;
     let choice = choices[number];
-    let other = if choice.value > u64::MAX / 2 {
-        "0.01"
-    } else {
-        "0.99"
-    };
+    let is_high = choice.value > u64::MAX / 2;
+    let other = if is_high { "0.01" } else { "0.99" };
     let texts = |session: &Session| {
-        let before = (0..choice.after).map(|it| show::event(session.record(), it));
+        let before = (0..choice.after).map(|it| session.record().event_line(it));
         before.collect::<Vec<_>>()
     };
     let (before, hash) = (texts(&session), session.report().hash);
@@ -109,11 +93,8 @@ fn changed_choice_forks_the_run_at_that_point() {
     assert_ne!(session.report().hash, hash);
     // A few earlier lines may differ, because a send event also shows whether its message is lost
     // later.
-    let same = texts(&session)
-        .iter()
-        .zip(&before)
-        .filter(|(a, b)| a == b)
-        .count();
+    let after = texts(&session);
+    let same = after.iter().zip(&before).filter(|(a, b)| a == b).count();
     assert!(same + 5 > before.len(), "{same} of {}", before.len());
     session.execute("run 0").unwrap();
     assert_eq!(session.report().hash, hash);

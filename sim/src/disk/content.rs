@@ -109,20 +109,15 @@ impl Content {
 
     /// Returns a copy that holds only the synced bytes, with corrupted sectors restored.
     pub(super) fn durable_only(&self) -> Self {
+        let mut durable = self.durable.clone();
+        for (&sector, corrupt) in &self.corrupted {
+            put_sector(&mut durable, sector, &corrupt.correct_durable);
+        }
         Self {
-            current: self.durable.clone(),
-            durable: self.durable.clone(),
+            current: durable.clone(),
+            durable,
             ..Self::default()
         }
-        .restored(&self.corrupted)
-    }
-
-    fn restored(mut self, corrupted: &BTreeMap<usize, CorruptSector>) -> Self {
-        for (&sector, corrupt) in corrupted {
-            put_sector(&mut self.durable, sector, &corrupt.correct_durable);
-            put_sector(&mut self.current, sector, &corrupt.correct_durable);
-        }
-        self
     }
 
     pub(super) fn is_corrupted(&self) -> bool {
@@ -148,11 +143,8 @@ impl Content {
     /// Returns the durable sectors that contain a nonzero byte.
     fn sectors_in_use(&self) -> Vec<usize> {
         let sectors = self.durable.chunks(SECTOR_BYTES).enumerate();
-        let is_nonzero = |(_, bytes): &(usize, &[u8])| bytes.iter().any(|&byte| byte != 0);
-        sectors
-            .filter(is_nonzero)
-            .map(|(sector, _)| sector)
-            .collect()
+        let used = sectors.filter(|(_, bytes)| bytes.iter().any(|&byte| byte != 0));
+        used.map(|(sector, _)| sector).collect()
     }
 
     /// Flips a few bits in a durable sector. The damage is persistent, so repeated reads return the
@@ -314,12 +306,9 @@ impl Content {
             return;
         };
         let length = end - start;
-        corrupt
-            .correct_cached
-            .resize(corrupt.correct_cached.len().max(length), 0);
-        corrupt
-            .correct_durable
-            .resize(corrupt.correct_durable.len().max(length), 0);
+        for bytes in [&mut corrupt.correct_cached, &mut corrupt.correct_durable] {
+            bytes.resize(bytes.len().max(length), 0);
+        }
         corrupt.correct_durable[..length].copy_from_slice(&corrupt.correct_cached[..length]);
         let is_correct = corrupt.correct_durable[..length] == self.current[start..end];
         if is_correct || corrupt.cause == CorruptionCause::Torn {

@@ -102,14 +102,11 @@ impl Tree {
         let mut parent = ROOT;
         for part in parts(path) {
             let found = self.directory(parent)?.current.get(part).copied();
-            parent = match found {
-                Some(inode) => inode,
-                None => {
-                    let inode = self.add(Item::Directory(Directory::default()));
-                    self.change(vec![(parent, part.to_owned(), Some(inode))]);
-                    inode
-                }
-            };
+            parent = found.unwrap_or_else(|| {
+                let inode = self.add(Item::Directory(Directory::default()));
+                self.change(vec![(parent, part.to_owned(), Some(inode))]);
+                inode
+            });
         }
         self.directory(parent).map(|_| ())
     }
@@ -134,10 +131,8 @@ impl Tree {
 
     pub(super) fn remove(&mut self, path: &str) -> Option<()> {
         let inode = self.find(path)?;
-        if self
-            .directory(inode)
-            .is_some_and(|it| !it.current.is_empty())
-        {
+        let directory = self.directory(inode);
+        if directory.is_some_and(|it| !it.current.is_empty()) {
             return None;
         }
         let (parent, name) = self.split_path(path)?;
@@ -151,11 +146,8 @@ impl Tree {
         for change in &mut self.pending {
             change.unsynced.remove(&inode);
         }
-        let pending = std::mem::take(&mut self.pending);
-        let (done, waiting) = pending
-            .into_iter()
-            .partition(|change| change.unsynced.is_empty());
-        self.pending = waiting;
+        let done = self.pending.extract_if(.., |it| it.unsynced.is_empty());
+        let done = done.collect();
         self.make_durable(done);
         Some(())
     }
@@ -179,7 +171,8 @@ impl Tree {
                 Item::Directory(directory) => directory.current.clone_from(&directory.durable),
             }
         }
-        self.drop_unreachable();
+        let reachable = self.reachable();
+        self.items.retain(|inode, _| reachable.contains(inode));
         torn
     }
 
@@ -293,11 +286,6 @@ impl Tree {
                 set(&mut directory.durable, &name, inode);
             }
         }
-    }
-
-    fn drop_unreachable(&mut self) {
-        let reachable = self.reachable();
-        self.items.retain(|inode, _| reachable.contains(inode));
     }
 
     /// Returns the inodes that are reachable from the root through the current directory entries.

@@ -126,11 +126,27 @@ pub struct SimFile {
     path: String,
 }
 
-/// The outcome of a mutating disk operation.
-enum OperationOutcome {
-    Completes,
-    /// The machine loses power in the middle of the operation.
-    LosesPower,
+/// A disk operation's name and path, for error messages.
+#[derive(Clone, Copy)]
+struct Operation<'a>(&'static str, &'a str);
+
+impl Operation<'_> {
+    fn error(self, kind: DiskErrorKind, message: &str) -> DiskError {
+        DiskError {
+            operation: self.0,
+            path: self.1.to_owned(),
+            kind,
+            message: message.to_owned(),
+        }
+    }
+
+    fn not_found(self) -> DiskError {
+        self.error(DiskErrorKind::NotFound, "no such file or directory")
+    }
+
+    fn interrupted(self) -> DiskError {
+        self.error(DiskErrorKind::Failed, "power was lost")
+    }
 }
 
 impl SimDisk {
@@ -162,11 +178,9 @@ impl SimDisk {
         state.write_fault = None;
         state.crash_point = None;
         state.tree.drop_unlinked();
-        let process = state.process;
-        drop(state);
         Self {
             state: Rc::clone(&self.state),
-            process,
+            process: state.process,
         }
     }
 
@@ -174,15 +188,9 @@ impl SimDisk {
     /// handle for the next process.
     pub fn lose_power(&self) -> Self {
         {
-            let mut state = self.state.borrow_mut();
-            let DiskState {
-                tree,
-                stream,
-                faults,
-                counts,
-                ..
-            } = &mut *state;
-            counts.torn += tree.lose_power(stream, faults.torn_ppm);
+            let state = &mut *self.state.borrow_mut();
+            let torn_ppm = state.faults.torn_ppm;
+            state.counts.torn += state.tree.lose_power(&mut state.stream, torn_ppm);
             state.is_powered_off = false;
         }
         self.crash()
@@ -224,32 +232,23 @@ impl SimDisk {
     /// Flips bits in a random nonzero sector of a file whose path satisfies `matches_path`. Returns
     /// a description of the sector, or `None` if no sector is eligible.
     pub fn rot(&self, matches_path: impl Fn(&str) -> bool) -> Option<String> {
-        let mut state = self.state.borrow_mut();
-        let DiskState {
-            tree,
-            stream,
-            counts,
-            ..
-        } = &mut *state;
+        let state = &mut *self.state.borrow_mut();
+        let (tree, stream) = (&mut state.tree, &mut state.stream);
         let mut sectors = Vec::new();
         for (path, inode) in tree.durable_files() {
             if matches_path(&path) {
                 let content = tree.file(inode).expect("the inode is a file");
-                let found = content.sectors_to_rot();
-                sectors.extend(
-                    found
-                        .into_iter()
-                        .map(|sector| (path.clone(), inode, sector)),
-                );
+                let found = content.sectors_to_rot().into_iter();
+                sectors.extend(found.map(|sector| (path.clone(), inode, sector)));
             }
         }
         if sectors.is_empty() {
             return None;
         }
-        let (path, inode, sector) = &sectors[stream.below(sectors.len() as u64) as usize];
+        let (path, inode, sector) = stream.pick(&sectors);
         let content = tree.file_mut(*inode).expect("the inode is a file");
         content.rot(stream, *sector);
-        counts.rotted += 1;
+        state.counts.rotted += 1;
         Some(format!("{path} sector {sector}"))
     }
 
@@ -316,59 +315,32 @@ impl SimDisk {
         self.state.borrow().counts
     }
 
-    fn error(operation: &'static str, path: &str, kind: DiskErrorKind, message: &str) -> DiskError {
-        DiskError {
-            operation,
-            path: path.to_owned(),
-            kind,
-            message: message.to_owned(),
-        }
-    }
-
     /// Returns an error if this handle's process has crashed or the machine has lost power.
-    fn check_alive(&self, operation: &'static str, path: &str) -> Result<(), DiskError> {
+    fn check_alive(&self, operation: Operation<'_>) -> Result<(), DiskError> {
         let state = self.state.borrow();
         if state.is_powered_off || state.process != self.process {
             let message = "the machine is powered off";
-            return Err(Self::error(operation, path, DiskErrorKind::Failed, message));
+            return Err(operation.error(DiskErrorKind::Failed, message));
         }
         Ok(())
     }
 
-    /// Counts a mutating operation and returns whether it completes or hits the crash point.
-    fn begin_operation(
-        &self,
-        operation: &'static str,
-        path: &str,
-    ) -> Result<OperationOutcome, DiskError> {
-        self.check_alive(operation, path)?;
+    /// Counts a mutating operation and returns whether it completes. If it does not, the machine
+    /// loses power in the middle of it.
+    fn begin_operation(&self, operation: Operation<'_>) -> Result<bool, DiskError> {
+        self.check_alive(operation)?;
         let mut state = self.state.borrow_mut();
         state.counts.operations += 1;
-        match &mut state.crash_point {
-            Some(0) => {
-                state.crash_point = None;
-                state.is_powered_off = true;
-                state.counts.fuses_blown += 1;
-                Ok(OperationOutcome::LosesPower)
-            }
-            Some(remaining) => {
-                *remaining -= 1;
-                Ok(OperationOutcome::Completes)
-            }
-            None => Ok(OperationOutcome::Completes),
+        let completes = state.crash_point != Some(0);
+        state.crash_point = state.crash_point.and_then(|left| left.checked_sub(1));
+        if !completes {
+            state.is_powered_off = true;
+            state.counts.fuses_blown += 1;
         }
+        Ok(completes)
     }
 
-    fn power_loss_error(operation: &'static str, path: &str) -> DiskError {
-        Self::error(operation, path, DiskErrorKind::Failed, "power was lost")
-    }
-
-    fn check_capacity(
-        &self,
-        operation: &'static str,
-        path: &str,
-        extra_bytes: u64,
-    ) -> Result<(), DiskError> {
+    fn check_capacity(&self, operation: Operation<'_>, extra_bytes: u64) -> Result<(), DiskError> {
         let mut state = self.state.borrow_mut();
         let Some(capacity) = state.faults.capacity_bytes else {
             return Ok(());
@@ -376,7 +348,7 @@ impl SimDisk {
         if state.tree.bytes_used() as u64 + extra_bytes > capacity {
             state.counts.full += 1;
             let message = "no space left on device";
-            return Err(Self::error(operation, path, DiskErrorKind::Full, message));
+            return Err(operation.error(DiskErrorKind::Full, message));
         }
         Ok(())
     }
@@ -385,23 +357,18 @@ impl SimDisk {
     /// applied either fully or not at all.
     fn change_directory(
         &self,
-        operation: &'static str,
-        path: &str,
+        operation: Operation<'_>,
         change: impl FnOnce(&mut Tree) -> Option<()>,
     ) -> Result<(), DiskError> {
-        let outcome = self.begin_operation(operation, path)?;
+        let completes = self.begin_operation(operation)?;
         let mut state = self.state.borrow_mut();
-        let loses_power = matches!(outcome, OperationOutcome::LosesPower);
-        if !loses_power || state.stream.chance(500_000) {
-            let message = "no such file or directory";
-            change(&mut state.tree)
-                .ok_or_else(|| Self::error(operation, path, DiskErrorKind::NotFound, message))?;
+        if completes || state.stream.chance(500_000) {
+            change(&mut state.tree).ok_or_else(|| operation.not_found())?;
         }
-        if loses_power {
-            Err(Self::power_loss_error(operation, path))
-        } else {
-            Ok(())
+        if !completes {
+            return Err(operation.interrupted());
         }
+        Ok(())
     }
 
     fn file(&self, inode: Inode, path: &str) -> SimFile {
@@ -417,20 +384,22 @@ impl Disk for SimDisk {
     type File = SimFile;
 
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
-        self.check_alive("list", directory)?;
+        self.check_alive(Operation("list", directory))?;
         let state = self.state.borrow();
         Ok(state.tree.list(directory).unwrap_or_default())
     }
 
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        self.change_directory("mkdir", directory, |tree| tree.make_directory(directory))
+        self.change_directory(Operation("mkdir", directory), |tree| {
+            tree.make_directory(directory)
+        })
     }
 
     fn create(&mut self, path: &str, length: u64) -> Result<SimFile, DiskError> {
-        self.check_alive("create", path)?;
-        self.check_capacity("create", path, length)?;
+        self.check_alive(Operation("create", path))?;
+        self.check_capacity(Operation("create", path), length)?;
         let mut inode = None;
-        self.change_directory("create", path, |tree| {
+        self.change_directory(Operation("create", path), |tree| {
             let is_wal = path.starts_with(WAL_DIRECTORY);
             inode = tree.create(path, Content::zeros(length as usize, is_wal));
             inode.map(|_| ())
@@ -439,27 +408,24 @@ impl Disk for SimDisk {
     }
 
     fn open(&mut self, path: &str) -> Result<SimFile, DiskError> {
-        self.check_alive("open", path)?;
+        self.check_alive(Operation("open", path))?;
         let state = self.state.borrow();
         let inode = state.tree.find(path);
         let inode = inode.filter(|&inode| state.tree.file(inode).is_some());
-        let inode = inode.ok_or_else(|| {
-            let message = "no such file or directory";
-            Self::error("open", path, DiskErrorKind::NotFound, message)
-        })?;
+        let inode = inode.ok_or_else(|| Operation("open", path).not_found())?;
         Ok(self.file(inode, path))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.change_directory("rename", from, |tree| tree.rename(from, to))
+        self.change_directory(Operation("rename", from), |tree| tree.rename(from, to))
     }
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
-        self.change_directory("remove", path, |tree| tree.remove(path))
+        self.change_directory(Operation("remove", path), |tree| tree.remove(path))
     }
 
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        self.change_directory("sync directory", directory, |tree| {
+        self.change_directory(Operation("sync directory", directory), |tree| {
             tree.sync_directory(directory)
         })
     }
@@ -474,21 +440,29 @@ impl SimFile {
         use_content(content.expect("an open file keeps its content"), stream)
     }
 
-    fn power_loss_error(&self, operation: &'static str) -> DiskError {
-        SimDisk::power_loss_error(operation, &self.path)
+    /// Begins an operation that makes the file at least `length` bytes long. Returns whether it
+    /// completes.
+    fn begin_growth(&self, operation: Operation<'_>, length: u64) -> Result<bool, DiskError> {
+        self.disk.check_alive(operation)?;
+        let growth = length.saturating_sub(self.length());
+        if growth > 0 {
+            self.disk.check_capacity(operation, growth)?;
+        }
+        self.disk.begin_operation(operation)
     }
 }
 
 impl DiskFile for SimFile {
     fn length(&self) -> u64 {
-        if self.disk.check_alive("length", &self.path).is_err() {
+        let operation = Operation("length", &self.path);
+        if self.disk.check_alive(operation).is_err() {
             return 0;
         }
         self.with_content(|content, _| content.current().len() as u64)
     }
 
     fn read(&self) -> Result<Bytes, DiskError> {
-        self.disk.check_alive("read", &self.path)?;
+        self.disk.check_alive(Operation("read", &self.path))?;
         Ok(self.with_content(|content, _| Bytes::copy_from_slice(content.current())))
     }
 
@@ -497,62 +471,42 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.disk.check_alive("write", &self.path)?;
-        let growth = (offset + bytes.len() as u64).saturating_sub(self.length());
-        if growth > 0 {
-            self.disk.check_capacity("write", &self.path, growth)?;
-        }
-        let outcome = self.disk.begin_operation("write", &self.path)?;
+        let operation = Operation("write", &self.path);
+        let completes = self.begin_growth(operation, offset + bytes.len() as u64)?;
         let offset = offset as usize;
-        match outcome {
-            OperationOutcome::Completes => {
-                self.with_content(|content, _| content.write(offset, bytes));
-                Ok(())
-            }
-            OperationOutcome::LosesPower => {
-                self.with_content(|content, stream| {
-                    // An interrupted write stops at a sector boundary.
-                    let cut = offset + stream.between(0, bytes.len() as u64) as usize;
-                    let end = (cut / SECTOR_BYTES * SECTOR_BYTES).max(offset);
-                    content.write(offset, &bytes[..end - offset]);
-                });
-                Err(self.power_loss_error("write"))
-            }
+        if completes {
+            self.with_content(|content, _| content.write(offset, bytes));
+            return Ok(());
         }
+        self.with_content(|content, stream| {
+            // An interrupted write stops at a sector boundary.
+            let cut = offset + stream.between(0, bytes.len() as u64) as usize;
+            let end = (cut / SECTOR_BYTES * SECTOR_BYTES).max(offset);
+            content.write(offset, &bytes[..end - offset]);
+        });
+        Err(operation.interrupted())
     }
 
     fn truncate(&mut self, length: u64) -> Result<(), DiskError> {
-        self.disk.check_alive("truncate", &self.path)?;
-        let growth = length.saturating_sub(self.length());
-        if growth > 0 {
-            self.disk.check_capacity("truncate", &self.path, growth)?;
+        let operation = Operation("truncate", &self.path);
+        if !self.begin_growth(operation, length)? {
+            return Err(operation.interrupted());
         }
-        match self.disk.begin_operation("truncate", &self.path)? {
-            OperationOutcome::Completes => {
-                self.with_content(|content, _| content.set_length(length as usize));
-                Ok(())
-            }
-            OperationOutcome::LosesPower => Err(self.power_loss_error("truncate")),
-        }
+        self.with_content(|content, _| content.set_length(length as usize));
+        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), DiskError> {
-        let outcome = self.disk.begin_operation("sync", &self.path)?;
-        if matches!(outcome, OperationOutcome::LosesPower) {
+        let operation = Operation("sync", &self.path);
+        if !self.disk.begin_operation(operation)? {
             self.with_content(|content, stream| content.sync_partly(stream, false));
-            return Err(self.power_loss_error("sync"));
+            return Err(operation.interrupted());
         }
         let fails = std::mem::take(&mut self.disk.state.borrow_mut().fail_sync);
         if fails {
             self.with_content(|content, stream| content.sync_partly(stream, true));
             self.disk.state.borrow_mut().counts.syncs_failed += 1;
-            let message = "input/output error";
-            return Err(SimDisk::error(
-                "sync",
-                &self.path,
-                DiskErrorKind::Failed,
-                message,
-            ));
+            return Err(operation.error(DiskErrorKind::Failed, "input/output error"));
         }
         let write_fault = self.disk.state.borrow_mut().write_fault.take();
         let Some(write_fault) = write_fault else {

@@ -14,9 +14,8 @@ fn disk(seed: u64) -> SimDisk {
 /// Creates a disk with a durable file `f` that holds 2048 copies of the byte `old`.
 fn disk_with_file(seed: u64, old: u8) -> SimDisk {
     let mut disk = disk(seed);
-    let mut file = disk.create("f", 2048).unwrap();
-    file.write_at(0, &[old; 2048]).unwrap();
-    file.sync().unwrap();
+    disk.create("f", 2048).unwrap();
+    write_and_sync(&mut disk, "f", 0, &[old; 2048]);
     disk.sync_directory("").unwrap();
     disk
 }
@@ -30,17 +29,20 @@ fn disk_with_wal(seed: u64) -> SimDisk {
     for directory in ["", "member"] {
         disk.sync_directory(directory).unwrap();
     }
-    let mut file = disk.create(WAL, 2048).unwrap();
-    file.write_at(0, &[1; 2048]).unwrap();
-    file.sync().unwrap();
+    disk.create(WAL, 2048).unwrap();
+    write_and_sync(&mut disk, WAL, 0, &[1; 2048]);
     disk.sync_directory("member/wal").unwrap();
     disk
 }
 
 fn content(disk: &mut SimDisk, path: &str) -> Option<Vec<u8>> {
-    disk.open(path)
-        .ok()
-        .map(|file| file.read().unwrap().to_vec())
+    Some(disk.open(path).ok()?.read().unwrap().to_vec())
+}
+
+fn write_and_sync(disk: &mut SimDisk, path: &str, offset: u64, bytes: &[u8]) {
+    let mut file = disk.open(path).unwrap();
+    file.write_at(offset, bytes).unwrap();
+    file.sync().unwrap();
 }
 
 #[test]
@@ -65,11 +67,7 @@ fn unsynced_sectors_survive_independently() {
         }
         outcomes.insert(sectors);
     }
-    assert_eq!(
-        outcomes.len(),
-        16,
-        "every combination of four sectors happens"
-    );
+    assert_eq!(outcomes.len(), 16, "all combinations of four sectors");
 }
 
 #[test]
@@ -80,10 +78,8 @@ fn sectors_are_torn_when_enabled() {
         disk.set_torn(300_000);
         disk.open("f").unwrap().write_at(0, &[2; 2048]).unwrap();
         let after = content(&mut disk.lose_power(), "f").unwrap();
-        torn += after
-            .chunks(SECTOR_BYTES)
-            .filter(|sector| sector.iter().any(|byte| *byte != sector[0]))
-            .count();
+        let is_torn = |sector: &&[u8]| sector.iter().any(|byte| *byte != sector[0]);
+        torn += after.chunks(SECTOR_BYTES).filter(is_torn).count();
     }
     assert!(torn > 0);
 }
@@ -95,10 +91,7 @@ fn process_crash_keeps_unsynced_writes() {
     file.write_at(100, &[9; 10]).unwrap();
     let mut after = before.crash();
     assert_eq!(content(&mut after, "f").unwrap()[100..110], [9; 10]);
-    assert!(
-        file.write_at(0, &[3]).is_err(),
-        "a crashed process must not be able to write"
-    );
+    assert!(file.write_at(0, &[3]).is_err(), "the process has crashed");
     assert!(before.create("g", 0).is_err());
     assert_eq!(content(&mut after, "f").unwrap()[0], 1);
 }
@@ -158,11 +151,8 @@ fn retried_sync_succeeds_but_can_lose_data() {
         file.write_at(0, &[2; 2048]).unwrap();
         disk.fail_next_sync();
         assert!(file.sync().is_err());
-        assert_eq!(
-            content(&mut disk, "f").unwrap(),
-            [2; 2048],
-            "the page cache still holds the write"
-        );
+        let cached = content(&mut disk, "f").unwrap();
+        assert_eq!(cached, [2; 2048], "the page cache still holds the write");
         file.sync().unwrap();
         lost += usize::from(content(&mut disk.lose_power(), "f").unwrap() != [2; 2048]);
     }
@@ -190,10 +180,8 @@ fn full_disk_rejects_growth_but_allows_overwrites() {
     disk.set_capacity(Some(2048));
     let mut file = disk.open("f").unwrap();
     file.write_at(0, &[5; 2048]).unwrap();
-    assert_eq!(
-        file.write_at(2047, &[5; 2]).unwrap_err().kind,
-        DiskErrorKind::Full
-    );
+    let error = file.write_at(2047, &[5; 2]).unwrap_err();
+    assert_eq!(error.kind, DiskErrorKind::Full);
     assert_eq!(disk.create("g", 1).unwrap_err().kind, DiskErrorKind::Full);
     assert_eq!(disk.counts().full, 2);
 }
@@ -221,18 +209,11 @@ fn durable_copy_holds_synced_data_and_is_independent() {
     assert_eq!(content(&mut disk, "f").unwrap(), [2; 2048]);
 }
 
-/// Rewrites the last sector of `f` with the same contents and syncs it.
-fn resync_last_sector(disk: &mut SimDisk) {
-    let mut file = disk.open("f").unwrap();
-    file.write_at(1536, &[7; 512]).unwrap();
-    file.sync().unwrap();
-}
-
 #[test]
 fn bit_rot_persists_until_repair_and_spares_the_durable_copy() {
     for seed in 0..50 {
         let mut disk = disk_with_file(seed, 7);
-        resync_last_sector(&mut disk);
+        write_and_sync(&mut disk, "f", 1536, &[7; 512]);
         let description = disk.rot(|path| path == "f").unwrap();
         assert!(description.starts_with("f sector "));
         assert_eq!(disk.rot(|path| path == "g"), None);
@@ -254,30 +235,20 @@ fn lost_or_misdirected_write_shows_after_power_loss() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..100 {
         let mut disk = disk_with_file(seed, 1);
-        let mut file = disk.open("f").unwrap();
         if seed % 2 == 0 {
             disk.lose_next_write();
         } else {
             disk.misdirect_next_write();
         }
-        file.write_at(0, &[2; 512]).unwrap();
-        file.sync().unwrap();
+        write_and_sync(&mut disk, "f", 0, &[2; 512]);
         assert_eq!(content(&mut disk.durable_copy(), "f").unwrap()[0], 2);
-        file.write_at(1024, &[3; 512]).unwrap();
-        file.sync().unwrap();
-        assert_eq!(
-            content(&mut disk, "f").unwrap()[0],
-            2,
-            "the page cache still holds the write"
-        );
+        write_and_sync(&mut disk, "f", 1024, &[3; 512]);
+        let cached = content(&mut disk, "f").unwrap();
+        assert_eq!(cached[0], 2, "the page cache still holds the write");
         let mut disk = disk.lose_power();
         let after = content(&mut disk, "f").unwrap();
-        outcomes.insert(
-            after
-                .chunks(SECTOR_BYTES)
-                .map(|it| it[0])
-                .collect::<Vec<_>>(),
-        );
+        let sectors: Vec<_> = after.chunks(SECTOR_BYTES).map(|it| it[0]).collect();
+        outcomes.insert(sectors);
         disk.repair();
         let repaired = content(&mut disk, "f").unwrap();
         assert_eq!((repaired[0], repaired[512], repaired[1024]), (2, 1, 3));
@@ -291,9 +262,7 @@ fn last_wal_sync_is_exempt_from_corruption() {
     let mut disk = disk_with_wal(1);
     assert_eq!(disk.rot(|path| path == WAL), None);
     disk.lose_next_write();
-    let mut file = disk.open(WAL).unwrap();
-    file.write_at(0, &[2; 512]).unwrap();
-    file.sync().unwrap();
+    write_and_sync(&mut disk, WAL, 0, &[2; 512]);
     assert_eq!(disk.counts().lost, 1);
     assert!(disk.rot(|path| path == WAL).is_some());
     disk.repair();
@@ -305,9 +274,7 @@ fn last_wal_sync_is_exempt_from_corruption() {
 fn last_sync_of_other_files_can_lose_a_write() {
     let mut disk = disk_with_file(1, 1);
     disk.lose_next_write();
-    let mut file = disk.open("f").unwrap();
-    file.write_at(0, &[2; 512]).unwrap();
-    file.sync().unwrap();
+    write_and_sync(&mut disk, "f", 0, &[2; 512]);
     let mut disk = disk.lose_power();
     assert_eq!(content(&mut disk, "f").unwrap()[0], 1);
     assert!(disk.is_corrupted());
@@ -316,14 +283,12 @@ fn last_sync_of_other_files_can_lose_a_write() {
 #[test]
 fn partial_overwrite_does_not_clear_bit_rot() {
     let mut disk = disk_with_file(5, 7);
-    resync_last_sector(&mut disk);
+    write_and_sync(&mut disk, "f", 1536, &[7; 512]);
     disk.rot(|path| path == "f").unwrap();
     let rotted = content(&mut disk, "f").unwrap();
     let offset = rotted.iter().position(|byte| *byte != 7).unwrap();
     let nearby = offset / SECTOR_BYTES * SECTOR_BYTES + (offset + 100) % SECTOR_BYTES;
-    let mut file = disk.open("f").unwrap();
-    file.write_at(nearby as u64, &[9]).unwrap();
-    file.sync().unwrap();
+    write_and_sync(&mut disk, "f", nearby as u64, &[9]);
     assert!(disk.is_corrupted());
     disk.repair();
     let mut repaired = vec![7; 2048];

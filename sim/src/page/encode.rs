@@ -63,15 +63,10 @@ impl Lanes {
     fn new(record: &Record, events: &[EventIndex]) -> Self {
         let mut members: Vec<_> = record.members.clone();
         members.sort_by_key(|(_, name)| (name.len(), name.clone()));
-        let mut lanes: Vec<_> = members
-            .iter()
-            .map(|(id, _)| EventLocation::Member(*id))
-            .collect();
-        let locations: BTreeSet<_> = events.iter().map(|it| record.events[*it].place).collect();
-        let others = locations
-            .into_iter()
-            .filter(|location| !lanes.contains(location));
-        let others: Vec<_> = others.collect();
+        let members = members.into_iter().map(|(id, _)| EventLocation::Member(id));
+        let mut lanes: Vec<_> = members.collect();
+        let mut others: BTreeSet<_> = events.iter().map(|it| record.events[*it].place).collect();
+        others.retain(|location| !lanes.contains(location));
         lanes.extend(others);
         Self(lanes)
     }
@@ -96,14 +91,8 @@ pub(super) fn encode_run(record: &Record, selected: &[EventIndex]) -> Value {
                 _ => record.describe(event_index),
             };
             let text = texts.intern(text);
-            json!([
-                event.at_ns / 1000,
-                event.number,
-                lanes.find(event.place),
-                kind,
-                text,
-                details
-            ])
+            let (at_us, lane) = (event.at_ns / 1000, lanes.find(event.place));
+            json!([at_us, event.number, lane, kind, text, details])
         })
         .collect();
     let names = lanes.0.iter().map(|location| {
@@ -167,15 +156,17 @@ fn find(selected: &[EventIndex], event_index: EventIndex) -> Option<usize> {
     selected.binary_search(&event_index).ok()
 }
 
+fn kinds<'r>(record: &'r Record, selected: &[EventIndex]) -> impl Iterator<Item = &'r EventKind> {
+    selected.iter().map(|it| &record.events[*it].what)
+}
+
 /// Encodes the messages that the selected events refer to, keyed by their index in
 /// `Record::messages`.
 fn messages(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> BTreeMap<usize, Value> {
-    let used = selected
-        .iter()
-        .filter_map(|event_index| match record.events[*event_index].what {
-            EventKind::Sends(position) | EventKind::Hears(position) => Some(position),
-            _ => None,
-        });
+    let used = kinds(record, selected).filter_map(|kind| match *kind {
+        EventKind::Sends(position) | EventKind::Hears(position) => Some(position),
+        _ => None,
+    });
     let used: BTreeSet<_> = used.collect();
     let row = |position: usize| {
         let message = &record.messages[position];
@@ -209,15 +200,13 @@ fn operations(
     lanes: &Lanes,
     texts: &mut StringTable,
 ) -> BTreeMap<usize, Value> {
-    let used = selected
-        .iter()
-        .filter_map(|event_index| match record.events[*event_index].what {
-            EventKind::Begins(it)
-            | EventKind::Asked(it)
-            | EventKind::Answers(it)
-            | EventKind::Ends(it) => Some(it),
-            _ => None,
-        });
+    let used = kinds(record, selected).filter_map(|kind| match *kind {
+        EventKind::Begins(it)
+        | EventKind::Asked(it)
+        | EventKind::Answers(it)
+        | EventKind::Ends(it) => Some(it),
+        _ => None,
+    });
     let used: BTreeSet<_> = used.collect();
     let ids: BTreeMap<_, _> = (record.entries.iter())
         .map(|((index, _), entry)| (entry.id, *index))
@@ -234,10 +223,7 @@ fn operations(
             lanes.find(operation.by),
             lanes.find(EventLocation::Member(operation.member)),
             texts.intern(operation.text.clone()),
-            operation
-                .answer
-                .clone()
-                .map(|response| texts.intern(response)),
+            operation.answer.clone().map(|it| texts.intern(it)),
             operation.keys.iter().map(span).collect::<Vec<_>>(),
             operation.ticket.and_then(|id| ids.get(&id)),
             event_indexes.map(|it| it.and_then(|it| find(selected, it))),
@@ -249,15 +235,13 @@ fn operations(
 
 /// Encodes the Raft entries that the selected events write, send or receive.
 fn entries(record: &Record, selected: &[EventIndex], texts: &mut StringTable) -> Vec<Value> {
-    let referenced = selected
-        .iter()
-        .map(|event_index| match &record.events[*event_index].what {
-            EventKind::Wants(write) => write.entries.runs(),
-            EventKind::Sends(position) | EventKind::Hears(position) => {
-                record.messages[*position].entries.runs()
-            }
-            _ => &[],
-        });
+    let referenced = kinds(record, selected).map(|kind| match kind {
+        EventKind::Wants(write) => write.entries.runs(),
+        EventKind::Sends(position) | EventKind::Hears(position) => {
+            record.messages[*position].entries.runs()
+        }
+        _ => &[],
+    });
     let referenced: BTreeSet<_> = referenced.flatten().collect();
     let entries = referenced
         .into_iter()
@@ -281,11 +265,9 @@ fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
         let Some(lane) = lanes.find(EventLocation::Member(*id)) else {
             continue;
         };
-        spans.extend(
-            status_spans(record, *id, end_us)
-                .into_iter()
-                .map(|(kind, from, until, label)| json!([lane, kind, from, until, label])),
-        );
+        for (kind, from, until, label) in status_spans(record, *id, end_us) {
+            spans.push(json!([lane, kind, from, until, label]));
+        }
     }
     for event in &record.events {
         let at_us = event.at_ns / 1000;
@@ -302,11 +284,8 @@ fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
         }
     }
     for (lane, kind, from) in faults.into_values() {
-        let until = if LASTING_FAULTS.contains(&kind) {
-            end_us
-        } else {
-            from
-        };
+        let is_lasting = LASTING_FAULTS.contains(&kind);
+        let until = if is_lasting { end_us } else { from };
         spans.push(json!([lane, "fault", from, until, fault_label(kind)]));
     }
     spans
@@ -325,11 +304,8 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
             spans.push(("leads", from, at_us, format!("leader in term {term}")));
         }
     };
-    for event in record
-        .events
-        .iter()
-        .filter(|it| it.place == EventLocation::Member(member))
-    {
+    let location = EventLocation::Member(member);
+    for event in record.events.iter().filter(|it| it.place == location) {
         let at_us = event.at_ns / 1000;
         let is_active = match event.what {
             EventKind::Happens("is paused", _) => {

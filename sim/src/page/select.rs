@@ -5,7 +5,7 @@ use crate::record::{EventIndex, EventKind, Record};
 use quorate_proto::raftpb::MessageType;
 
 /// Maximum number of events in a report.
-pub(super) const EVENTS_MAX: usize = 10_000;
+const EVENTS_MAX: usize = 10_000;
 
 /// Number of events shown from the passing comparison run, centered on the first difference.
 const COMPARISON_EVENTS: usize = 1_000;
@@ -28,10 +28,7 @@ pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<Event
         .collect();
     ranked.select_nth_unstable(EVENTS_MAX);
     ranked.truncate(EVENTS_MAX);
-    let mut selected: Vec<_> = ranked
-        .into_iter()
-        .map(|(_, event_index)| event_index)
-        .collect();
+    let mut selected: Vec<_> = ranked.into_iter().map(|(_, at)| at).collect();
     selected.sort_unstable();
     selected
 }

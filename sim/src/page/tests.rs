@@ -5,6 +5,12 @@ use crate::options::Options;
 use crate::record::record;
 use crate::run::run_options;
 
+/// Returns the JSON that a report embeds.
+fn embedded_data(report: &str) -> serde_json::Value {
+    let (_, data) = report.split_once("id=\"data\">").unwrap();
+    serde_json::from_str(data.split_once("</script>").unwrap().0).unwrap()
+}
+
 fn render_seed(seed: u64, failure: Option<&Failure>, title: &str) -> String {
     let (_, record) = record(|| run_options(seed, Options::sample_standard(seed), false));
     html(&HtmlReport {
@@ -25,11 +31,7 @@ fn report_of_a_long_run_is_bounded_in_size() {
     };
     let report = render_seed(5, Some(&failure), "random");
     assert!(report.len() < 3_000_000, "{} bytes", report.len());
-    assert!(
-        report.len() > 1_000_000,
-        "the report includes {} events",
-        select::EVENTS_MAX
-    );
+    assert!(report.len() > 1_000_000, "{} bytes", report.len());
     let property = failure.property().unwrap();
     assert!(report.contains(property.description()));
     let anomaly = format!("\"anomaly\":\"{} (durable.ack)\"", property.anomaly());
@@ -63,22 +65,18 @@ fn report_includes_the_nearest_passing_run() {
         findings,
     });
     assert!(report.len() < 3_000_000, "{} bytes", report.len());
-    let (_, data) = report.split_once("id=\"data\">").unwrap();
-    let (data, _) = data.split_once("</script>").unwrap();
-    let data: serde_json::Value = serde_json::from_str(data).unwrap();
+    let data = embedded_data(&report);
     let text = |run: &serde_json::Value, event: &serde_json::Value| {
         let event = &run["events"][event.as_u64().unwrap() as usize];
-        run["texts"][event[4].as_u64().unwrap() as usize]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        run["texts"][event[4].as_u64().unwrap() as usize].clone()
     };
+    let passing = &data["other"];
     assert_eq!(
-        text(&data["run"], &data["other"]["here"]),
+        text(&data["run"], &passing["here"]),
         record.describe(20_000)
     );
     assert_eq!(
-        text(&data["other"]["run"], &data["other"]["there"]),
+        text(&passing["run"], &passing["there"]),
         other.describe(21_000)
     );
     assert_eq!(data["faults"][0]["need"], "needed, in this order");
@@ -88,12 +86,8 @@ fn report_includes_the_nearest_passing_run() {
 fn user_text_is_escaped() {
     let report = render_seed(5, None, "</script><script>alert(1)</script><!--");
     assert!(!report.contains("<script>alert"));
-    assert_eq!(
-        report.matches("<!--").count(),
-        SCRIPT.matches("<!--").count()
-    );
-    let (_, data) = report.split_once("id=\"data\">").unwrap();
-    let (data, _) = data.split_once("</script>").unwrap();
-    let data: serde_json::Value = serde_json::from_str(data).unwrap();
+    let comments = |text: &str| text.matches("<!--").count();
+    assert_eq!(comments(&report), comments(SCRIPT));
+    let data = embedded_data(&report);
     assert_eq!(data["title"], "</script><script>alert(1)</script><!--");
 }
