@@ -3,7 +3,7 @@
 //! The simulator looks up a member at every event. With so few members, a linear scan is faster
 //! than a `BTreeMap`.
 
-use std::ops::Index;
+use std::ops::{Index, IndexMut};
 
 use quorate_core::types::MemberId;
 
@@ -76,6 +76,12 @@ impl<T> Index<&MemberId> for MemberMap<T> {
 
     fn index(&self, member: &MemberId) -> &T {
         self.get(member).expect("the member is in the map")
+    }
+}
+
+impl<T> IndexMut<&MemberId> for MemberMap<T> {
+    fn index_mut(&mut self, member: &MemberId) -> &mut T {
+        self.get_mut(member).expect("the member is in the map")
     }
 }
 

@@ -8,7 +8,7 @@
 //!   own hash (if needed) ─► requests ─► peers hash ─► all respond, or timeout ─► compare
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::boundary::{GatheredHashes, Input};
 use quorate_core::corruption::{MemberHash, PeerHash, PeerHashError, compare_at_start};
@@ -16,16 +16,63 @@ use quorate_core::error::RequestError;
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
 
+use super::World;
+use super::event::{Event, ProcessEvent};
 use super::lifecycle::StartupState;
-use super::{Event, ProcessEvent, World, name};
 use crate::check::{Violation, show};
-use crate::trace::line;
+use crate::random::{Purpose, Stream};
 
 /// The typical time to compute a hash.
 const HASH_NS: u64 = 200_000;
 
+/// The pending hash queries of all members.
+pub(crate) struct HashQueries {
+    pending: BTreeMap<u64, HashQuery>,
+    /// The key of the latest query.
+    last_id: u64,
+    /// Randomness for hashing times and for the delay and loss of requests and responses.
+    stream: Stream,
+}
+
+impl HashQueries {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            last_id: 0,
+            stream: Stream::new(seed, Purpose::Compare, 1),
+        }
+    }
+
+    fn insert(&mut self, query: HashQuery) -> u64 {
+        self.last_id += 1;
+        self.pending.insert(self.last_id, query);
+        self.last_id
+    }
+
+    /// Adds a peer's response to a query. Returns whether it was the last one missing.
+    fn on_response(&mut self, query_id: u64, response: PeerHash) -> bool {
+        let Some(query) = self.pending.get_mut(&query_id) else {
+            return false;
+        };
+        let is_new = query.pending.remove(&response.member);
+        query.peers.extend(is_new.then_some(response));
+        is_new && query.pending.is_empty()
+    }
+
+    /// Removes a query. The peers that have not responded get a timeout error.
+    fn finish(&mut self, query_id: u64) -> Option<HashQuery> {
+        let mut query = self.pending.remove(&query_id)?;
+        for member in std::mem::take(&mut query.pending) {
+            let answer = Err(PeerHashError::NoAnswer("context deadline exceeded".into()));
+            query.peers.push(PeerHash { member, answer });
+        }
+        query.peers.sort_unstable_by_key(|peer| peer.member);
+        Some(query)
+    }
+}
+
 /// A member's pending query for its peers' hashes.
-pub(super) struct HashQuery {
+struct HashQuery {
     requester: MemberId,
     incarnation: u64,
     /// The node's ID for this query, or `None` for the initial check, which runs before the node
@@ -42,9 +89,9 @@ pub(super) struct HashQuery {
     peers: Vec<PeerHash>,
 }
 
-/// One step of a hash query. The first field is the query's key in `World::hash_queries`.
+/// One step of a hash query. The first field is the query's key in [`HashQueries`].
 #[derive(Clone, Debug)]
-pub(super) enum HashQueryStep {
+pub(crate) enum HashQueryStep {
     /// The requester sends the query to its peers.
     Send(u64),
     /// The request arrives at a peer.
@@ -67,16 +114,13 @@ impl World {
         peers: Vec<MemberId>,
     ) -> Result<(), Violation> {
         if revision.is_none() && !peers.is_empty() {
-            let process = self.machines[&requester].process.as_ref();
-            let leads = process.expect("the member is running").was_leader
-                || self.raft.position(requester).leads;
-            self.facts.expect("corruption.asked", leads, || {
-                format!(
-                    "{} started the full corruption check, but it is not the leader",
-                    show::member(requester)
-                )
+            let process = self.machines.process(requester);
+            let leads = process.was_leader || self.checks.raft.position(requester).leads;
+            self.checks.expect("corruption.asked", leads, || {
+                let member = show::member(requester);
+                format!("{member} started the full corruption check, but it is not the leader")
             })?;
-            self.awaits_corruption_check = false;
+            self.healing.awaits_corruption_check = false;
         }
         let query_id = self.register_hash_query(HashQuery {
             requester,
@@ -87,13 +131,7 @@ impl World {
             pending: peers.into_iter().collect(),
             peers: Vec::new(),
         });
-        let after_ns = self.hash_query_stream.with_tail(HASH_NS);
-        let step = Box::new(HashQueryStep::Send(query_id));
-        self.schedule_in_process(
-            self.now_ns + after_ns,
-            requester,
-            ProcessEvent::HashQuery(step),
-        );
+        self.schedule_hashing(requester, HashQueryStep::Send(query_id));
         Ok(())
     }
 
@@ -118,22 +156,27 @@ impl World {
             pending: others.collect(),
             peers: Vec::new(),
         });
-        self.machines
-            .get_mut(&requester)
-            .expect("the member has a machine")
-            .startup = Some(startup);
+        self.machines[&requester].startup = Some(startup);
         let send = Event::HashQuery(Box::new(HashQueryStep::Send(query_id)));
-        self.schedule(self.now_ns, send);
+        self.schedule_after(0, send);
+    }
+
+    /// Schedules `step` in the member's process, after the time that it takes to compute a hash.
+    fn schedule_hashing(&mut self, member: MemberId, step: HashQueryStep) {
+        let at_ns = self.now_ns + self.hash_queries.stream.with_tail(HASH_NS);
+        self.schedule_in_process(at_ns, member, ProcessEvent::HashQuery(Box::new(step)));
+    }
+
+    fn trace_hash(&mut self, member: MemberId, hashed: MemberHash) {
+        self.recorder
+            .trace_hash(13, member, "hashes for comparison", hashed.hash);
     }
 
     fn register_hash_query(&mut self, query: HashQuery) -> u64 {
-        self.hash_query_count += 1;
-        let number = self.hash_query_count;
         self.count("hashes asked for");
-        self.hash_queries.insert(number, query);
-        let timeout_ns = self.options.request_timeout.as_nanos() as u64;
+        let number = self.hash_queries.insert(query);
         let timeout = Event::HashQuery(Box::new(HashQueryStep::TimeOut(number)));
-        self.schedule(self.now_ns + timeout_ns, timeout);
+        self.schedule_after(self.setup.request_timeout_ns(), timeout);
         number
     }
 
@@ -143,45 +186,35 @@ impl World {
             HashQueryStep::Send(query_id) => self.send_hash_query(query_id),
             HashQueryStep::Arrive(query_id, member) => self.on_hash_query_arrival(query_id, member),
             HashQueryStep::ComputeHash(query_id, member) => self.serve_hash_query(query_id, member),
-            HashQueryStep::Respond(query_id, member, response) => {
-                if let Some(query) = self.hash_queries.get_mut(&query_id)
-                    && query.pending.remove(&member)
-                {
-                    query.peers.push(PeerHash {
-                        member,
-                        answer: response,
-                    });
-                    if query.pending.is_empty() {
-                        return self.finish_hash_query(query_id);
-                    }
+            HashQueryStep::Respond(query_id, member, answer) => {
+                let response = PeerHash { member, answer };
+                match self.hash_queries.on_response(query_id, response) {
+                    true => self.finish_hash_query(query_id),
+                    false => Ok(()),
                 }
-                Ok(())
             }
             HashQueryStep::TimeOut(query_id) => self.finish_hash_query(query_id),
         }
     }
 
     fn send_hash_query(&mut self, query_id: u64) -> Result<(), Violation> {
-        let Some(query) = self.hash_queries.get(&query_id) else {
+        let Some(query) = self.hash_queries.pending.get(&query_id) else {
             return Ok(());
         };
         let requester = query.requester;
         if query.own.is_none() && query.revision.is_none() {
-            let process = self.machines[&requester].process.as_ref();
-            let view = process.expect("the member is running").node.view();
+            let view = self.machines.process(requester).node.view();
             let own = hash(&view, Revision(0));
             if let Ok(own) = own {
                 self.trace_hash(requester, own);
-                self.check_hash(requester, own)?;
+                self.checks.check_hash(requester, own)?;
             }
-            let query = self
-                .hash_queries
-                .get_mut(&query_id)
-                .expect("the query is pending");
+            let query = self.hash_queries.pending.get_mut(&query_id);
+            let query = query.expect("the query is pending");
             query.revision = own.as_ref().ok().map(|own| own.hash.hash_revision);
             query.own = Some(own);
         }
-        let query = &self.hash_queries[&query_id];
+        let query = &self.hash_queries.pending[&query_id];
         if query.pending.is_empty() || query.revision.is_none() {
             return self.finish_hash_query(query_id);
         }
@@ -195,47 +228,38 @@ impl World {
     /// Schedules `arrival` after the link's latency, unless the link is cut or drops the message.
     fn send_over_link(&mut self, from: MemberId, to: MemberId, arrival: Event) {
         let link = self.network.link_status(from, to);
-        let is_lost = self.hash_query_stream.chance(link.loss_ppm);
+        let is_lost = self.hash_queries.stream.chance(link.loss_ppm);
         if link.is_cut || is_lost {
             self.count("hash lost");
             return;
         }
-        let after_ns = self.hash_query_stream.with_tail(link.delay_ns);
-        self.schedule(self.now_ns + after_ns, arrival);
+        let after_ns = self.hash_queries.stream.with_tail(link.delay_ns);
+        self.schedule_after(after_ns, arrival);
     }
 
     fn on_hash_query_arrival(&mut self, query_id: u64, member: MemberId) -> Result<(), Violation> {
-        let Some(query) = self.hash_queries.get(&query_id) else {
+        let Some(query) = self.hash_queries.pending.get(&query_id) else {
             return Ok(());
         };
         if self.network.link_status(query.requester, member).is_cut {
             self.count("hash lost");
             return Ok(());
         }
-        if self.machines[&member].process.is_none() {
+        if !self.machines.is_running(member) {
             let refused = PeerHashError::NoAnswer("connection refused".to_owned());
             return self.advance_hash_query(HashQueryStep::Respond(query_id, member, Err(refused)));
         }
-        let after_ns = self.hash_query_stream.with_tail(HASH_NS);
-        let step = Box::new(HashQueryStep::ComputeHash(query_id, member));
-        self.schedule_in_process(
-            self.now_ns + after_ns,
-            member,
-            ProcessEvent::HashQuery(step),
-        );
+        self.schedule_hashing(member, HashQueryStep::ComputeHash(query_id, member));
         Ok(())
     }
 
     fn serve_hash_query(&mut self, query_id: u64, member: MemberId) -> Result<(), Violation> {
-        let Some(query) = self.hash_queries.get(&query_id) else {
+        let Some(query) = self.hash_queries.pending.get(&query_id) else {
             return Ok(());
         };
-        let (requester, revision) = (
-            query.requester,
-            query.revision.expect("a sent query has a revision"),
-        );
-        let process = self.machines[&member].process.as_ref();
-        let view = process.expect("the member is running").node.view();
+        let requester = query.requester;
+        let revision = query.revision.expect("a sent query has a revision");
+        let view = self.machines.process(member).node.view();
         let response = hash(&view, revision).map_err(|error| match error {
             RequestError::Compacted => PeerHashError::Compacted,
             _ => PeerHashError::FutureRevision,
@@ -243,66 +267,30 @@ impl World {
         if let Ok(hashed) = response {
             self.count("hash given");
             self.trace_hash(member, hashed);
-            self.check_hash(member, hashed)?;
+            self.checks.check_hash(member, hashed)?;
         }
-        let respond = HashQueryStep::Respond(query_id, member, response);
+        let respond = Box::new(HashQueryStep::Respond(query_id, member, response));
         // During the initial check the requester has no process yet, so the response bypasses the
         // process's pause handling.
         let incarnation = self.machines[&requester].incarnation;
         let arrival = match self.machines[&requester].process {
-            Some(_) => Event::Process {
-                member: requester,
-                incarnation,
-                event: ProcessEvent::HashQuery(Box::new(respond)),
-            },
-            None => Event::HashQuery(Box::new(respond)),
+            Some(_) => Event::Process(requester, incarnation, ProcessEvent::HashQuery(respond)),
+            None => Event::HashQuery(respond),
         };
         self.send_over_link(member, requester, arrival);
         Ok(())
     }
 
-    /// Checks that a member's hash equals the hashes that other members computed for the same
-    /// revisions.
-    fn check_hash(&mut self, member: MemberId, hashed: MemberHash) -> Result<(), Violation> {
-        let hash = hashed.hash;
-        let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
-        if self.corruption.is_altered(member) || !has_stable_hash {
-            return Ok(()); // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
-        }
-        self.hashes.record(&mut self.facts, member, hash)
-    }
-
-    fn trace_hash(&mut self, member: MemberId, hashed: MemberHash) {
-        let words = [13, member.0, u64::from(hashed.hash.hash)];
-        self.trace.event(self.now_ns, &words, &[], || {
-            line(
-                &name(member),
-                "hashes for comparison",
-                show::hash(hashed.hash),
-            )
-        });
-    }
-
     /// Completes a query after the last response or the timeout, and passes the hashes to the
     /// requester.
     fn finish_hash_query(&mut self, query_id: u64) -> Result<(), Violation> {
-        let Some(mut query) = self.hash_queries.remove(&query_id) else {
+        let Some(query) = self.hash_queries.finish(query_id) else {
             return Ok(());
         };
         let requester = query.requester;
         if self.machines[&requester].incarnation != query.incarnation {
             return Ok(());
         }
-        let pending = std::mem::take(&mut query.pending);
-        query
-            .peers
-            .extend(pending.into_iter().map(|member| PeerHash {
-                member,
-                answer: Err(PeerHashError::NoAnswer(
-                    "context deadline exceeded".to_owned(),
-                )),
-            }));
-        query.peers.sort_unstable_by_key(|peer| peer.member);
         let HashQuery { own, peers, .. } = query;
         let Some(number) = query.node_query_id else {
             return self.finish_initial_corruption_check(requester, own, &peers);
@@ -320,11 +308,7 @@ impl World {
         own: Option<Result<MemberHash, RequestError>>,
         peers: &[PeerHash],
     ) -> Result<(), Violation> {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        let Some(startup) = machine.startup.take() else {
+        let Some(startup) = self.machines[&member].startup.take() else {
             return Ok(());
         };
         let own = own
@@ -332,17 +316,15 @@ impl World {
             .expect("the current revision can be hashed");
         let findings = compare_at_start(own.hash, peers);
         self.count("compared before the start");
-        self.check_corruption_findings(member, &findings)?;
+        let (checks, recorder) = (&mut self.checks, &mut self.recorder);
+        checks.check_corruption_findings(member, &findings, recorder)?;
         let is_damaged = findings.iter().any(|finding| finding.kind.is_corruption());
-        self.check_initial_hash_verdict(member, (own, peers), !is_damaged)?;
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        machine.failed_initial_check = is_damaged;
+        checks.check_initial_hash_verdict(member, (own, peers), !is_damaged, recorder)?;
+        self.machines[&member].failed_initial_check = is_damaged;
         if is_damaged {
             self.count("start refused: other data");
-            self.trace_member_event("does not start: it holds other data", member, 0);
+            self.recorder
+                .member_event("does not start: it holds other data", member, 0);
             self.abort_startup(member);
             return Ok(());
         }

@@ -2,29 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::boundary::{Config, RequestIds};
-use quorate_core::lease;
+use quorate_core::boundary::RequestIds;
 use quorate_core::node::{LogContents, Node, Recovered};
 use quorate_core::replica::{self, OpenError, Opened, Replica};
 use quorate_core::types::MemberId;
 use quorate_core::wal::Metadata;
 use quorate_core::watch::{Hub, HubConfig};
 
+use super::event::Event;
 use super::links::PeerLinks;
-use super::machine::Process;
-use super::{Event, World, compression, name};
+use super::machine::{Process, SizeBeforeStep};
+use super::{World, compression};
 use crate::check::durability::RecoveredLog;
 use crate::check::{Violation, show};
 use crate::disk::SimDisk;
-use crate::options::Options;
-use crate::random::{Purpose, Stream, mix};
+use crate::initial_members::name;
+use crate::random::{Purpose, Stream};
+use crate::record::{EventKind, EventLocation};
 use crate::trace::line;
 
-/// The fraction of restarts after which the durable WAL is verified, in parts per million.
-const AUDIT_DURABLE_PPM: u32 = 150_000;
-
 /// The state that a member has loaded from its data directory, before its node starts.
-pub(super) struct StartupState {
+pub(crate) struct StartupState {
     pub(super) recovered: Recovered,
     replica: Replica<SimDisk>,
     /// The recovered WAL contents, or `None` if the data directory was empty.
@@ -55,32 +53,29 @@ impl World {
                 return Ok(());
             }
             Err(error) => {
-                let detail = format!(
-                    "{} cannot start from its data directory: {error}",
-                    show::member(member)
-                );
+                let member = show::member(member);
+                let detail = format!("{member} cannot start from its data directory: {error}");
                 return Err(Violation::new("durable.recovered", detail));
             }
         };
         let empty = LogContents::default();
         let log = startup.wal_contents.as_ref().unwrap_or(&empty);
-        self.raft.on_restart(
-            &mut self.facts,
-            &self.ledger,
-            member,
-            &RecoveredLog::from(log),
-        )?;
+        let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
+        self.checks
+            .raft
+            .on_restart(facts, ledger, member, &RecoveredLog::from(log))?;
         if startup.wal_contents.is_some() {
             if startup.was_torn {
                 self.count("torn tail cut");
             }
             self.count("restart");
             let last = log.snapshot_index.0 + log.entries.len() as u64;
-            self.trace_member_event("restarts", member, last);
+            self.recorder.member_event("restarts", member, last);
         } else {
-            self.trace_member_event("is founded", member, 0);
+            self.recorder.member_event("is founded", member, 0);
         }
-        let has_initial_check = startup.wal_contents.is_some() && self.options.comparisons.at_start;
+        let has_initial_check =
+            startup.wal_contents.is_some() && self.setup.options.comparisons.at_start;
         let view = startup.recovered.view();
         if has_initial_check && view.is_hash_comparable_at(view.revision()) {
             self.start_initial_corruption_check(member, Box::new(startup));
@@ -96,33 +91,23 @@ impl World {
         startup: StartupState,
     ) -> Result<(), Violation> {
         self.start_process(member, startup);
-        let process = self.machines[&member].process.as_ref();
-        let applied = process
-            .expect("the process was just started")
-            .node
-            .applied()
-            .0;
-        self.checkpoints.on_checkpoint(member, applied);
-        self.schedule_step(member, self.now_ns + 1_000);
-        if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
-            self.audit_durable_wal(member)?;
-        }
-        Ok(())
+        self.wake(member);
+        self.checks.on_start(&self.machines[&member])
     }
 
     /// Recovers from the existing WAL and checkpoint, or creates a new WAL, as the server does at
     /// startup.
     fn open_data_directory(&self, member: MemberId) -> Result<StartupState, OpenError> {
-        let lease = self.lease_config();
-        let disk = self.machines[&member].disk.clone();
-        let (found, is_begun) = match replica::open(disk, self.wal_options())? {
+        let machine = &self.machines[&member];
+        let disk = machine.disk.clone();
+        let (found, is_begun) = match replica::open(disk, self.setup.wal_options())? {
             Opened::Empty(vacant) => {
                 let metadata = Metadata {
                     member,
-                    cluster: self.cluster,
+                    cluster: self.setup.cluster,
                 };
                 return Ok(StartupState {
-                    recovered: self.initial_state(member, lease),
+                    recovered: self.setup.initial_state(machine),
                     replica: vacant.begin(metadata)?,
                     wal_contents: None,
                     was_torn: false,
@@ -133,9 +118,9 @@ impl World {
         };
         let (log, was_torn) = (found.log.clone(), found.repair.is_some());
         let (recovered, replica) = if is_begun {
-            (self.initial_state(member, lease), found.replica)
+            (self.setup.initial_state(machine), found.replica)
         } else {
-            found.recover(lease)?
+            found.recover(self.setup.lease_config())?
         };
         Ok(StartupState {
             recovered,
@@ -145,38 +130,16 @@ impl World {
         })
     }
 
-    pub(super) fn lease_config(&self) -> lease::Config {
-        let Options {
-            tick,
-            election_ticks,
-            ..
-        } = self.options;
-        lease::Config::new(tick, election_ticks, self.lease_checkpoints)
-    }
-
-    /// Returns the state of a member without any log entries: empty if it joins an existing
-    /// cluster, otherwise the initial membership.
-    fn initial_state(&self, member: MemberId, lease: lease::Config) -> Recovered {
-        if self.machines[&member].joins {
-            return Recovered::joining(lease);
-        }
-        Recovered::fresh(&self.initial_members, lease)
-    }
-
     fn start_process(&mut self, member: MemberId, startup: StartupState) {
         let now_ns = self.now_ns;
-        if self.options.clocks.forget {
+        if self.setup.options.clocks.forget {
             self.count("wall clock began anew");
-            let machine = self
-                .machines
-                .get_mut(&member)
-                .expect("the member has a machine");
-            machine.clock.reset_wall(now_ns);
+            self.machines[&member].clock.reset_wall(now_ns);
         }
-        let machine = &self.machines[&member];
+        let (setup, machine) = (&self.setup, &mut self.machines[&member]);
         let (number, incarnation) = (machine.number, machine.incarnation);
         let entropy =
-            Stream::new(self.seed, Purpose::RequestIds, number << 32 | incarnation).next_u64();
+            Stream::new(setup.seed, Purpose::RequestIds, number << 32 | incarnation).next_u64();
         let unix_ms = machine.clock.unix_ms(now_ns);
         let recovered = &startup.recovered;
         let ids_begin_ms = recovered.request_ids_begin_ms(member, unix_ms, entropy);
@@ -184,28 +147,26 @@ impl World {
             let first = log.snapshot_index.0 + 1;
             first..first + log.entries.len() as u64
         });
-        let (config, log) = (self.node_config(member, ids_begin_ms), self.wal_options());
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        let config = setup.node_config(member, machine, ids_begin_ms);
         let now = machine.clock.read(now_ns);
         let hub_config = HubConfig {
-            response_bytes_max: self.options.load.watch_response_bytes_max,
+            response_bytes_max: setup.options.load.watch_response_bytes_max,
             progress_interval: config.tick * 20,
             seed: config.seed,
         };
         let mut node = Node::new(config, startup.recovered, now);
-        node.set_policies(self.policies);
+        node.set_policies(setup.policies);
         let (compressor, offloader) =
-            compression::workers(self.seed, &node.view(), &machine.disk, log);
+            compression::workers(setup.seed, &node.view(), &machine.disk, setup.wal_options());
         machine.process = Some(Process {
+            member,
             compressor,
             offloader,
             node,
             replica: startup.replica,
             hub: Hub::new(hub_config),
             inbox: Vec::new(),
+            outputs: Vec::new(),
             next_step_ns: None,
             queued_steps_ns: Vec::new(),
             wal_work: Vec::new(),
@@ -217,46 +178,20 @@ impl World {
             recovered_entries,
             pending: BTreeMap::new(),
             promotions: Vec::new(),
-            has_reported_peers: false,
+            has_stepped: false,
             links: PeerLinks::default(),
             streams: BTreeMap::new(),
             last_read_revision: 0,
             applied_before: 0,
             was_leader: false,
+            size_before_step: SizeBeforeStep::default(),
             was_corrupted: false,
         });
     }
 
-    pub(super) fn node_config(&self, member: MemberId, ids_begin_ms: u64) -> Config {
-        let machine = &self.machines[&member];
-        let storage = &self.options.storage;
-        Config {
-            member,
-            cluster: self.cluster,
-            seed: mix(self.seed ^ mix(machine.number ^ machine.incarnation << 8)),
-            tick: self.options.tick,
-            election_ticks: self.options.election_ticks,
-            pre_vote: self.options.pre_vote,
-            request_bytes_max: 1 << 20,
-            quota_bytes: self.quota_bytes(),
-            learners_max: 1,
-            corrupt_check_interval: self.options.comparisons.everything,
-            compact_hash_check_interval: self.options.comparisons.compactions,
-            strict_reconfig_check: self.strict_reconfig_check,
-            lease_checkpoint: self.lease_checkpoints,
-            checkpoint_bytes_min: storage.checkpoint_bytes_min,
-            log_bytes_in_memory_max: storage.log_bytes_in_memory_max,
-            append_bytes_max: storage.append_bytes_max,
-            request_timeout: self.options.request_timeout,
-            name: format!("m{}", machine.number),
-            client_urls: vec![format!("http://10.0.0.{}:2379", machine.number)],
-            request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
-        }
-    }
-
     /// Kills the process, like `kill -9`. Unsynced writes stay in the page cache.
     pub(super) fn crash(&mut self, member: MemberId) {
-        self.trace_member_event("crashes", member, 0);
+        self.recorder.member_event("crashes", member, 0);
         self.end_process(member, SimDisk::crash);
     }
 
@@ -265,10 +200,9 @@ impl World {
     pub(super) fn lose_power(&mut self, member: MemberId) -> Result<(), Violation> {
         self.power_off(member);
         self.boot_later(member);
-        let point = self.options.crash_point.take();
+        let point = self.setup.options.crash_point.take();
         if point.is_some_and(|point| point.takes_all) {
-            let others = self.members().into_iter().filter(|it| *it != member);
-            for other in others.collect::<Vec<_>>() {
+            for other in self.machines.peers_of(member) {
                 self.lose_power(other)?;
             }
         }
@@ -278,34 +212,24 @@ impl World {
     /// Cuts the machine's power without scheduling a restart.
     pub(super) fn power_off(&mut self, member: MemberId) {
         self.count("power lost");
-        self.trace_member_event("loses power", member, 0);
+        self.recorder.member_event("loses power", member, 0);
         self.end_process(member, SimDisk::lose_power);
     }
 
     /// Stops a member that has detected disk corruption, while running or at startup. The member
     /// stays down until its scheduled disk repair.
     pub(super) fn exit_on_corruption(&mut self, member: MemberId, reason: &str) {
-        self.trace
-            .event(self.now_ns, &[11, member.0], reason.as_bytes(), || {
-                line(&name(member), "exits on corrupt data", reason)
-            });
-        self.record_member_event("refuses its disk", member, 0);
+        self.recorder.trace(&[11, member.0], reason.as_bytes(), || {
+            line(&name(member), "exits on corrupt data", reason)
+        });
+        let event = || EventKind::Happens("refuses its disk", 0);
+        self.recorder.event(EventLocation::Member(member), event);
         self.end_process(member, SimDisk::crash);
-        let now_ns = self.now_ns;
-        let restart_ns = self.options.restart_ns;
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        let at_ns = now_ns + machine.restart_stream.with_tail(4 * restart_ns);
-        let incarnation = machine.incarnation;
-        self.schedule(
-            at_ns,
-            Event::Repair {
-                member,
-                incarnation,
-            },
-        );
+        let restart_ns = self.setup.options.restart_ns;
+        let machine = &mut self.machines[&member];
+        let after_ns = machine.restart_stream.with_tail(4 * restart_ns);
+        let repair = Event::Repair(member, machine.incarnation);
+        self.schedule_after(after_ns, repair);
     }
 
     /// Repairs a stopped member's disk and restarts the member.
@@ -314,19 +238,11 @@ impl World {
         if machine.incarnation != incarnation || machine.process.is_some() || machine.is_off {
             return;
         }
-        self.machines
-            .get_mut(&member)
-            .expect("the member has a machine")
-            .repair_disk();
+        self.machines[&member].repair_disk();
         self.count("disk repaired");
-        self.trace_member_event("has its disk repaired", member, 0);
-        self.schedule(
-            self.now_ns,
-            Event::Boot {
-                member,
-                incarnation,
-            },
-        );
+        self.recorder
+            .member_event("has its disk repaired", member, 0);
+        self.schedule_boot(0, member);
     }
 
     /// Stops a member after a disk error and schedules a restart.
@@ -335,11 +251,9 @@ impl World {
     /// data from the page cache that may never have become durable.
     pub(super) fn exit_on_disk_error(&mut self, member: MemberId) -> Result<(), Violation> {
         self.count("stopped by its disk");
-        self.trace_member_event("stops: its disk has failed", member, 0);
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        self.recorder
+            .member_event("stops: its disk has failed", member, 0);
+        let machine = &mut self.machines[&member];
         machine.disk.set_capacity(None);
         if machine.restart_stream.chance(500_000) {
             self.count("started again on a page cache that its disk does not have");
@@ -352,23 +266,17 @@ impl World {
     }
 
     fn end_process(&mut self, member: MemberId, reopen_disk: impl FnOnce(&SimDisk) -> SimDisk) {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        let machine = &mut self.machines[&member];
         let process = machine.process.take();
         machine.incarnation += 1;
         machine.startup = None;
         machine.is_paused = false;
         machine.deferred.clear();
         machine.disk = reopen_disk(&machine.disk);
-        self.raft.on_stop(member);
-        self.record_exit(member);
-        self.forget_owed_alarm(member);
-        let watchers = process
-            .into_iter()
-            .flat_map(|process| process.streams.into_values());
-        for watcher in watchers.collect::<Vec<_>>() {
+        self.checks.on_exit(member);
+        self.recorder.exit(member);
+        let streams = process.map(|it| it.streams).unwrap_or_default();
+        for watcher in streams.into_values() {
             self.on_watcher_disconnected(watcher);
         }
     }
@@ -381,37 +289,21 @@ impl World {
 
     /// Schedules a restart of the member after a random delay.
     pub(super) fn boot_later(&mut self, member: MemberId) {
-        let restart_ns = self.options.restart_ns;
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        let restart_ns = self.setup.options.restart_ns;
+        let machine = &mut self.machines[&member];
         let after_ns = machine.restart_stream.with_tail(restart_ns);
-        let incarnation = machine.incarnation;
-        self.schedule(
-            self.now_ns + after_ns,
-            Event::Boot {
-                member,
-                incarnation,
-            },
-        );
+        self.schedule_boot(after_ns, member);
     }
 
     /// Pauses the member's process, like `SIGSTOP`.
     pub(super) fn pause(&mut self, member: MemberId) {
-        self.trace_member_event("is paused", member, 0);
-        self.machines
-            .get_mut(&member)
-            .expect("the member has a machine")
-            .is_paused = true;
+        self.recorder.member_event("is paused", member, 0);
+        self.machines[&member].is_paused = true;
     }
 
     /// Resumes a paused process and schedules all events that became due during the pause.
     pub(super) fn resume(&mut self, member: MemberId) {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        let machine = &mut self.machines[&member];
         machine.is_paused = false;
         for event in std::mem::take(&mut machine.deferred) {
             self.schedule_in_process(self.now_ns, member, event);

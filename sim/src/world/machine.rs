@@ -3,33 +3,37 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
 use quorate_core::auth::Identity;
-use quorate_core::boundary::{Input, RequestIds};
-use quorate_core::checkpoint::Job;
+use quorate_core::boundary::{Input, MembersChange, Output, Request, RequestIds};
+use quorate_core::checkpoint::{Job, SnapshotFileWriter};
+use quorate_core::disk::{Content, Disk as _, DiskError};
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::Compressor;
 use quorate_core::node::Node;
-use quorate_core::replica::Offloader;
-use quorate_core::replica::{Replica, Work};
-use quorate_core::types::{Index, MemberId, Ticket, Time};
+use quorate_core::replica::{Offloader, Replica, Work};
+use quorate_core::types::{Index, MemberId, Revision, Ticket, Time};
 use quorate_core::watch::{Hub, StreamId};
 
-use crate::clock::Clock;
-use crate::disk::{DiskFaults, SimDisk};
-use crate::options::Options;
-use crate::random::{Purpose, Stream};
-
-use super::ProcessEvent;
+use super::event::ProcessEvent;
 use super::lifecycle::StartupState;
 use super::links::PeerLinks;
-use super::quota::SizeBeforeStep;
-use super::workload::Call;
+use super::workload::call::Call;
+use super::workload::client::PROBE;
+use crate::clock::Clock;
+use crate::disk::{DiskFaults, SimDisk};
+use crate::member_map::MemberMap;
+use crate::options::Options;
+use crate::random::{Purpose, Stream};
 
 /// The maximum latency of a disk operation, not counting a stalled-disk fault.
 const DISK_NS_MAX: u64 = 3_000_000_000;
 
+/// The machines of all past and present members.
+pub(crate) type Machines = MemberMap<Machine>;
+
 /// A simulated machine that hosts one member.
-pub(super) struct Machine {
+pub(crate) struct Machine {
     /// The member's 1-based number, as in the name `m1`.
     pub(super) number: u64,
     pub(super) disk: SimDisk,
@@ -45,8 +49,6 @@ pub(super) struct Machine {
     pub(super) startup: Option<Box<StartupState>>,
     /// Whether the member failed its most recent initial corruption check.
     pub(super) failed_initial_check: bool,
-    /// The database size before the current node step. It is tracked only in runs with a quota.
-    pub(super) size_before_step: SizeBeforeStep,
     pub(super) is_paused: bool,
     /// Events that became due while the process was paused.
     pub(super) deferred: Vec<ProcessEvent>,
@@ -72,7 +74,8 @@ pub(super) struct Machine {
 }
 
 /// The in-memory state of a running member, which is lost when it crashes.
-pub(super) struct Process {
+pub(crate) struct Process {
+    pub(super) member: MemberId,
     pub(super) node: Node,
     pub(super) replica: Replica<SimDisk>,
     pub(super) hub: Hub,
@@ -82,6 +85,8 @@ pub(super) struct Process {
     pub(super) offloader: Option<Offloader<SimDisk>>,
     /// Inputs waiting for the next node step.
     pub(super) inbox: Vec<Input>,
+    /// A reusable buffer for a node step's outputs. It is empty between steps.
+    pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.
     pub(super) next_step_ns: Option<u64>,
     /// The times of all node steps in the event queue, including superseded steps that will do
@@ -106,8 +111,8 @@ pub(super) struct Process {
     /// arrived.
     pub(super) promotions: Vec<Promotion>,
     pub(super) links: PeerLinks,
-    /// Whether the node has given its transport a peer list.
-    pub(super) has_reported_peers: bool,
+    /// Whether the node has taken a step.
+    pub(super) has_stepped: bool,
     /// The index of the watcher that owns each watch stream.
     pub(super) streams: BTreeMap<StreamId, usize>,
     /// The revision of the last serializable read. Later reads must not go below it.
@@ -116,14 +121,25 @@ pub(super) struct Process {
     pub(super) applied_before: u64,
     /// Whether the member was the leader before the current node step.
     pub(super) was_leader: bool,
+    /// The database size before the current node step. It is tracked only in runs with a quota.
+    pub(super) size_before_step: SizeBeforeStep,
     /// Whether the disk was repaired while this process was running. The process may still hold
     /// corrupted data that it read earlier.
     pub(super) was_corrupted: bool,
 }
 
+/// A member's database size and compact revision before the current node step.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SizeBeforeStep {
+    pub(super) bytes: u64,
+    compacted: Revision,
+    /// Whether a compaction or snapshot may have removed rows since the size was measured.
+    pub(super) may_have_shrunk: bool,
+}
+
 /// A pending request to promote a learner to voter.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Promotion {
+pub(crate) struct Promotion {
     pub(super) ticket: Ticket,
     pub(super) learner: MemberId,
     /// The index that the member must apply before it decides on the promotion.
@@ -133,7 +149,7 @@ pub(super) struct Promotion {
 /// A client request that awaits a response, with the state that checkers need from the time of its
 /// arrival.
 #[derive(Clone, Debug)]
-pub(super) struct PendingRequest {
+pub(crate) struct PendingRequest {
     pub(super) client: usize,
     pub(super) operation: u64,
     pub(super) call: Call,
@@ -167,45 +183,70 @@ impl PendingRequest {
     }
 }
 
-/// A step of the simulated WAL writer.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum WalStage {
-    /// Writes all queued work as one batch.
-    Append,
-    /// Syncs the batch and reports its completion.
-    Finish,
+impl Machines {
+    /// Returns the process of a member that must be running.
+    pub(super) fn process(&self, member: MemberId) -> &Process {
+        self[&member].process()
+    }
+
+    pub(super) fn process_mut(&mut self, member: MemberId) -> &mut Process {
+        self[&member].process_mut()
+    }
+
+    pub(super) fn is_running(&self, member: MemberId) -> bool {
+        self[&member].process.is_some()
+    }
+
+    /// Returns all members, except those whose machines are permanently gone or have not joined
+    /// yet.
+    pub(super) fn members(&self) -> Vec<MemberId> {
+        self.members_where(|_, _| true)
+    }
+
+    /// Returns the subset of [`Self::members`] that `keep` accepts.
+    pub(super) fn members_where(&self, keep: impl Fn(MemberId, &Machine) -> bool) -> Vec<MemberId> {
+        let kept = self.iter().filter(|(id, it)| !it.is_lost && keep(**id, it));
+        kept.map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn running(&self) -> Vec<MemberId> {
+        self.members_where(|_, machine| machine.process.is_some())
+    }
+
+    /// Returns the members whose disks have no corrupted sectors.
+    pub(super) fn intact(&self) -> Vec<MemberId> {
+        self.members_where(|_, machine| !machine.disk.is_corrupted())
+    }
+
+    pub(super) fn peers_of(&self, member: MemberId) -> Vec<MemberId> {
+        self.members_where(|other, _| other != member)
+    }
+
+    /// Returns the member with this 1-based number.
+    pub(super) fn by_number(&self, number: u64) -> Option<MemberId> {
+        let found = self.iter().find(|(_, machine)| machine.number == number);
+        found.map(|(member, _)| *member)
+    }
+
+    /// Returns whether `member` is running and has no pending probe request.
+    pub(super) fn can_be_probed(&self, member: MemberId) -> bool {
+        let process = self[&member].process.as_ref();
+        let is_probe = |open: &PendingRequest| open.client == PROBE;
+        process.is_some_and(|process| !process.pending.values().any(is_probe))
+    }
 }
 
 impl Machine {
-    /// Restores all corrupted sectors on the machine's disk.
-    pub(super) fn repair_disk(&mut self) {
-        if let Some(process) = &mut self.process {
-            process.was_corrupted |= self.disk.is_corrupted();
-        }
-        self.disk.repair();
-    }
-
-    /// Returns whether the process may encounter corrupted data, on its disk or from an earlier
-    /// read.
-    pub(super) fn may_see_corruption(&self) -> bool {
-        let was_corrupted = self
-            .process
-            .as_ref()
-            .is_some_and(|process| process.was_corrupted);
-        was_corrupted || self.disk.is_corrupted()
-    }
-
     pub(super) fn new(seed: u64, number: u64, options: &Options) -> Self {
         // Vary the disk's stream by crash point, so that different unsynced data survives in each
         // run.
         let point = options.crash_point.map_or(0, |point| point.operation + 1);
-        let disk = SimDisk::new(
-            Stream::new(seed, Purpose::Disk, number + (point << 8)),
-            DiskFaults {
-                torn_ppm: options.disk.torn_ppm,
-                capacity_bytes: None,
-            },
-        );
+        let stream = Stream::new(seed, Purpose::Disk, number + (point << 8));
+        let faults = DiskFaults {
+            torn_ppm: options.disk.torn_ppm,
+            capacity_bytes: None,
+        };
+        let disk = SimDisk::new(stream, faults);
         if let Some(point) = options.crash_point.filter(|it| it.member == number) {
             disk.set_crash_point(point.operation);
         }
@@ -219,7 +260,6 @@ impl Machine {
             process: None,
             startup: None,
             failed_initial_check: false,
-            size_before_step: SizeBeforeStep::default(),
             is_paused: false,
             deferred: Vec::new(),
             disk_delay_factor: 1,
@@ -234,6 +274,30 @@ impl Machine {
         }
     }
 
+    /// Returns the process of a machine that must be running.
+    pub(super) fn process(&self) -> &Process {
+        self.process.as_ref().expect("the member is running")
+    }
+
+    pub(super) fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the member is running")
+    }
+
+    /// Restores all corrupted sectors on the machine's disk.
+    pub(super) fn repair_disk(&mut self) {
+        if let Some(process) = &mut self.process {
+            process.was_corrupted |= self.disk.is_corrupted();
+        }
+        self.disk.repair();
+    }
+
+    /// Returns whether the process may encounter corrupted data, on its disk or from an earlier
+    /// read.
+    pub(super) fn may_see_corruption(&self) -> bool {
+        let process = self.process.as_ref();
+        process.is_some_and(|it| it.was_corrupted) || self.disk.is_corrupted()
+    }
+
     /// Samples the completion time of a disk operation that starts at `now_ns`. Also returns
     /// whether the operation stalls.
     pub(super) fn disk_done_ns(
@@ -243,13 +307,103 @@ impl Machine {
         stall_ppm: u32,
     ) -> (u64, bool) {
         let stalls = self.timing.chance(stall_ppm);
-        let delay_factor = if stalls {
-            self.disk_delay_factor.max(100)
-        } else {
-            self.disk_delay_factor
+        let delay_factor = match stalls {
+            true => self.disk_delay_factor.max(100),
+            false => self.disk_delay_factor,
         };
         let duration_ns = (self.timing.with_tail(typical_ns) * delay_factor).min(DISK_NS_MAX);
         let begins_ns = now_ns.max(self.stalled_until_ns);
         (begins_ns + duration_ns, stalls || begins_ns > now_ns)
+    }
+
+    /// Durably stores a received snapshot file next to the member's checkpoint.
+    pub(super) fn store_snapshot(
+        &mut self,
+        index: Index,
+        snapshot_file: &Bytes,
+    ) -> Result<(String, Content), DiskError> {
+        self.snapshots_received += 1;
+        let mut arrival =
+            SnapshotFileWriter::begin(self.disk.clone(), index, self.snapshots_received)?;
+        for part in snapshot_file.chunks(4096) {
+            arrival.write(part)?;
+        }
+        arrival.finish()
+    }
+
+    /// Returns the first Raft index of each of the member's WAL segments, in order.
+    pub(super) fn segment_first_indexes(&self, directory: &str) -> Vec<u64> {
+        let mut names = self.disk.list(directory).unwrap_or_default();
+        names.sort_unstable();
+        let first = |name: &String| {
+            let (_, first) = name.strip_suffix(".wal")?.split_once('-')?;
+            u64::from_str_radix(first, 16).ok()
+        };
+        names.iter().filter_map(first).collect()
+    }
+}
+
+impl Process {
+    /// Passes the inbox to the node and flushes it. Returns the node's outputs, and the learner
+    /// promotions that it has now decided.
+    pub(super) fn step(&mut self, now: Time) -> (Vec<Output>, Vec<Promotion>) {
+        self.applied_before = self.node.applied().0;
+        self.was_leader = self.node.is_leader();
+        if self.inbox.is_empty() || self.node.deadline() <= now {
+            self.node.handle(now, Input::Wake);
+        }
+        let mut inbox = std::mem::take(&mut self.inbox);
+        for input in inbox.drain(..) {
+            if let Input::Request { ticket, request } = &input {
+                self.on_request(*ticket, request, now);
+            }
+            self.links.on_input(&input, now);
+            self.node.handle(now, input);
+        }
+        self.inbox = inbox;
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.node.flush(&mut outputs);
+        self.node.check();
+        let applied = self.node.applied();
+        let decided = self.promotions.extract_if(.., |it| it.after <= applied);
+        (outputs, decided.collect())
+    }
+
+    /// Notes the state in which the node handles a request, which the checkers need later.
+    fn on_request(&mut self, ticket: Ticket, request: &Request, now: Time) {
+        let (links, node) = (&self.links, &self.node);
+        if let Some(open) = self.pending.get_mut(&ticket) {
+            open.handled_at = now;
+            if let Request::ChangeMembers(change) = request {
+                open.expected_rejection = links.expected_rejection(self.member, change, node, now);
+            }
+        }
+        if let Request::ChangeMembers(MembersChange::Promote(learner)) = *request {
+            self.promotions.push(Promotion {
+                ticket,
+                learner,
+                after: node.committed(),
+            });
+        }
+    }
+
+    /// Saves the database size before a node step, for the quota checks.
+    pub(super) fn save_size_before_step(&mut self) {
+        let view = self.node.view();
+        self.size_before_step = SizeBeforeStep {
+            bytes: view.size_bytes(),
+            compacted: view.compact_revision(),
+            may_have_shrunk: self.node.counts().is_compacting,
+        };
+    }
+
+    /// Records whether the node step that produced `outputs` may have removed rows.
+    pub(super) fn track_shrinking(&mut self, outputs: &[Output]) {
+        let view = self.node.view();
+        let is_install =
+            |output: &Output| matches!(output, Output::Write(write) if write.install.is_some());
+        let before = &mut self.size_before_step;
+        before.may_have_shrunk |=
+            view.compact_revision() != before.compacted || outputs.iter().any(is_install);
     }
 }

@@ -3,30 +3,23 @@
 //! A *node step* mirrors one iteration of the server's consensus thread. It passes the whole inbox
 //! to the node, flushes once, and executes the outputs in order.
 
-use quorate_core::boundary::{Input, MembersChange, Output, Request};
+use quorate_core::boundary::{Input, Output};
+use quorate_core::policy::Step;
 use quorate_core::replica::Work;
-use quorate_core::types::{Index, MemberId};
-use quorate_proto::etcdserverpb as pb;
+use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
-use super::links::expected_rejection;
+use super::event::{Event, ProcessEvent};
+use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
-use super::{Event, ProcessEvent, World, compression, name};
-use crate::check::members::Members;
-use crate::check::raft::Position;
-use crate::check::{Violation, purging, show, state};
+use super::{World, compression};
+use crate::check::purging::CheckpointIndexes;
+use crate::check::{Violation, show};
+use crate::initial_members::name;
 use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// The fraction of node steps after which the whole store is compared with the reference model, in
-/// parts per million.
-const AUDIT_CONTENT_PPM: u32 = 5_000;
-/// The fraction of node steps after which the durable WAL is verified, in parts per million.
-const AUDIT_DURABLE_PPM: u32 = 300;
-/// A node step runs the member's internal invariant checks if the trace event count is a multiple
-/// of this.
-const INVARIANT_CHECK_INTERVAL: u64 = 16;
 /// The probability that a sender is notified of an undelivered message, in parts per million.
 const UNREACHABLE_PPM: u32 = 300_000;
 
@@ -34,11 +27,8 @@ impl World {
     /// Adds `input` to the member's inbox and schedules a node step. The input is dropped if the
     /// member is not running.
     pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
-        let step_ns = self.options.storage.turn_ns;
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        let step_ns = self.setup.options.storage.turn_ns;
+        let machine = &mut self.machines[&member];
         let Some(process) = machine.process.as_mut() else {
             return;
         };
@@ -47,13 +37,16 @@ impl World {
         self.schedule_step(member, self.now_ns + latency_ns);
     }
 
+    /// Makes the member's node take a step almost immediately, if the member is running.
+    pub(super) fn wake(&mut self, member: MemberId) {
+        if self.machines.is_running(member) {
+            self.schedule_step(member, self.now_ns + 1_000);
+        }
+    }
+
     /// Ensures that the member's next node step happens no later than `at_ns`.
-    pub(super) fn schedule_step(&mut self, member: MemberId, at_ns: u64) {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        let process = machine.process.as_mut().expect("the member is running");
+    fn schedule_step(&mut self, member: MemberId, at_ns: u64) {
+        let process = self.machines.process_mut(member);
         if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
             process.next_step_ns = Some(at_ns);
             // Every step before a tick schedules that same tick, so avoid queuing duplicates.
@@ -66,139 +59,83 @@ impl World {
 
     pub(super) fn step_node(&mut self, member: MemberId) -> Result<(), Violation> {
         let now_ns = self.now_ns;
-        self.save_size_before_step(member);
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        let now = machine.clock.read(now_ns);
-        let process = machine.process.as_mut().expect("the member is running");
+        let now = self.machines[&member].clock.read(now_ns);
+        let process = self.machines.process_mut(member);
+        if self.setup.has_quota() {
+            process.save_size_before_step();
+        }
         process.queued_steps_ns.retain(|queued| *queued > now_ns);
-        if process.next_step_ns.is_none_or(|planned| planned > now_ns) {
+        if process.next_step_ns.take_if(|at| *at <= now_ns).is_none() {
             return Ok(()); // An earlier step has superseded this one.
         }
-        process.next_step_ns = None;
-        let applied_before = process.node.applied().0;
-        process.applied_before = applied_before;
-        process.was_leader = process.node.is_leader();
-        let mut inputs = std::mem::replace(&mut process.inbox, std::mem::take(&mut self.inputs));
-        if inputs.is_empty() || process.node.deadline() <= now {
-            process.node.handle(now, Input::Wake);
-        }
-        for input in inputs.drain(..) {
-            if let Input::Request { ticket, request } = &input
-                && let Some(open) = process.pending.get_mut(ticket)
-            {
-                open.handled_at = now;
-                open.expected_rejection =
-                    expected_rejection(member, request, &process.node, &process.links, now);
-            }
-            process.links.on_input(&input, now);
-            let promotion = promotion(&input, process.node.committed());
-            process.promotions.extend(promotion);
-            process.node.handle(now, input);
-        }
-        self.inputs = inputs;
-        let mut outputs = std::mem::take(&mut self.outputs);
-        process.node.flush(&mut outputs);
-        process.node.check();
+        let (mut outputs, promotions) = process.step(now);
         let decisions: Vec<_> = process.node.take_decisions().collect();
-        compression::step(self.seed, mix(now_ns ^ member.0), process);
-        let applied = process.node.applied();
-        let is_due = |promotion: &mut Promotion| promotion.after <= applied;
-        let promotions: Vec<_> = process.promotions.extract_if(.., is_due).collect();
+        compression::step(self.setup.seed, mix(now_ns ^ member.0), process);
+        if self.setup.has_quota() {
+            process.track_shrinking(&outputs);
+        }
         for decision in decisions {
             self.trace_policy_decision(member, decision.step);
         }
-        self.track_shrinking(member, &outputs);
-        // Show the writes to the checkers first, because messages and responses from the same step
-        // may depend on them.
-        for output in &outputs {
-            if let Output::Write(write) = output {
-                self.cover_write(member, write);
-                self.raft.on_write(&mut self.facts, member, write)?;
-                self.checkpoints
-                    .check_write(&mut self.facts, member, write)?;
-            }
-        }
-        self.check_membership_proposals(member, &outputs, &promotions)?;
-        self.observe_node(member, outputs.len())?;
-        self.check_peer_list(member, &outputs)?;
-        self.check_leases_after_step(member, applied_before)?;
+        self.observe_step(member, &outputs, &promotions)?;
         let mut advanced = false;
         for output in outputs.drain(..) {
             advanced |= matches!(output, Output::StoreAdvanced);
             self.execute_output(member, output)?;
-            if self.machines[&member].process.is_none() {
+            if !self.machines.is_running(member) {
                 return Ok(());
             }
         }
-        self.outputs = outputs;
-        self.serve_watches(member, advanced)?;
+        self.machines.process_mut(member).outputs = outputs;
+        self.serve_watches(member, advanced);
         self.schedule_deadline_step(member);
         self.poll_triggers();
-        self.check_pending_timeouts(member)?;
-        self.audit(member)
+        let machine = &self.machines[&member];
+        self.checks.check_pending_timeouts(machine.process(), now)?;
+        self.checks.audit(machine, &mut self.recorder)
     }
 
-    /// Passes the node's term, role, commit index and applied index to the checkers and the trace.
-    fn observe_node(&mut self, member: MemberId, outputs: usize) -> Result<(), Violation> {
-        let process = self.machines[&member]
-            .process
-            .as_ref()
-            .expect("the member is running");
-        let position = Position {
-            term: process.node.term().0,
-            committed: process.node.committed().0,
-            applied: process.node.applied().0,
-            leads: process.node.is_leader(),
+    /// Shows a step to the checkers and the recorder, before any of its outputs is executed.
+    fn observe_step(
+        &mut self,
+        member: MemberId,
+        outputs: &[Output],
+        promotions: &[Promotion],
+    ) -> Result<(), Violation> {
+        let process = self.machines.process_mut(member);
+        let is_first_step = !std::mem::replace(&mut process.has_stepped, true);
+        let (checks, machines) = (&mut self.checks, &self.machines);
+        let (machine, before) = (&machines[&member], checks.raft.position(member));
+        checks.check_writes(member, outputs)?;
+        checks.check_membership_proposals(machine.process(), outputs, promotions)?;
+        let position = checks.check_position(self.now_ns, machine.process())?;
+        if position.applied != before.applied
+            && checks
+                .coverage
+                .is_new_membership(checks.raft.history.changes())
+            && self.healing.is_injecting_faults()
+            && self.faults.has_injected_failure()
+        {
+            checks.coverage.mark("run with changes under faults");
+        }
+        checks.on_progress(machines, member, before)?;
+        let has_bit_rot = self.faults.member_with_bit_rot(machines) == Some(member);
+        self.recorder.trace_step(member, position, outputs.len());
+        self.recorder
+            .node_step(machine, checks, before, has_bit_rot);
+        checks.check_peer_list(member, outputs, is_first_step)?;
+        checks.check_leases_after_step(self.now_ns, machines, member)
+    }
+
+    /// Counts and traces a decision made by the leader's automatic membership policies.
+    fn trace_policy_decision(&mut self, leader: MemberId, step: Step) {
+        let (count, subject) = match step {
+            Step::Promote(id) => ("learner promoted by its leader", id),
+            Step::Remove(id) => ("lost member removed by its leader", id),
+            Step::HandOver(id) => ("slow disk left by its leader", id),
         };
-        let before = self.raft.position(member);
-        if position.leads && !before.leads {
-            *self.counts.entry("leader elected").or_default() += 1;
-            self.leases.on_leader(self.now_ns);
-        }
-        self.raft
-            .on_position(&mut self.facts, &mut self.ledger, member, position)?;
-        let view = process.node.view();
-        if !self.corruption.is_altered(member) {
-            state::check_revisions(
-                &mut self.facts,
-                &self.ledger,
-                member,
-                position.applied,
-                &view,
-            )?;
-        }
-        self.checkpoints
-            .check_applied(&mut self.facts, member, position.applied)?;
-        if position.applied != before.applied {
-            self.check_configuration(member)?;
-            self.cover_membership_change();
-        }
-        self.cover_position(member, before, position)?;
-        let Position {
-            term,
-            committed,
-            applied,
-            leads,
-        } = position;
-        let words = [
-            1,
-            member.0,
-            term,
-            committed,
-            applied,
-            u64::from(leads),
-            outputs as u64,
-        ];
-        self.trace.event(self.now_ns, &words, &[], || {
-            let role = if leads { " (leader)" } else { "" };
-            let state = format!("term {term} commit {committed} applied {applied}{role}");
-            line(&name(member), "step", state)
-        });
-        self.record_node_step(member, before, position);
-        Ok(())
+        self.count(count);
+        self.recorder.member_event(count, leader, subject.0);
     }
 
     fn execute_output(&mut self, member: MemberId, output: Output) -> Result<(), Violation> {
@@ -210,9 +147,7 @@ impl World {
                 self.queue_wal_work(member, Work::Discard(install));
             }
             Output::Write(write) => {
-                let entries = write.entries.iter().fold(0, |sum, entry| sum + entry.index);
-                self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
-                self.record_write(member, &write);
+                self.recorder.write(member, &write);
                 self.queue_wal_work(member, Work::Append(write));
             }
             Output::ReadEntries {
@@ -221,23 +156,16 @@ impl World {
                 bytes_max,
             } => {
                 self.count("old entries read");
-                self.queue_wal_work(
-                    member,
-                    Work::Read {
-                        first,
-                        last,
-                        bytes_max,
-                    },
-                );
+                let read = Work::Read {
+                    first,
+                    last,
+                    bytes_max,
+                };
+                self.queue_wal_work(member, read);
             }
             Output::Checkpoint(job) => {
-                let (index, applied) = (job.index().0, self.raft.position(member).applied);
-                purging::CheckpointIndexes::check_requested(
-                    &mut self.facts,
-                    member,
-                    index,
-                    applied,
-                )?;
+                let (index, applied) = (job.index().0, self.checks.raft.position(member).applied);
+                CheckpointIndexes::check_requested(&mut self.checks.facts, member, index, applied)?;
                 self.schedule_checkpoint(member, job);
             }
             Output::Reply { ticket, result } => self.on_reply(member, ticket, result)?,
@@ -246,96 +174,72 @@ impl World {
                 revision,
                 peers,
             } => self.gather_hashes(member, number, revision, peers)?,
-            Output::Compared(findings) => self.check_corruption_findings(member, &findings)?,
+            Output::Compared(findings) => {
+                self.checks
+                    .check_corruption_findings(member, &findings, &mut self.recorder)?
+            }
             Output::StoreAdvanced | Output::Peers(_) | Output::Token(_) => {}
-            Output::Stop(_) if self.is_removed(member) => {
+            Output::Stop(_) if self.checks.is_removed(member) => {
                 self.count("removed member said farewell");
                 self.switch_off(member);
             }
             Output::Stop(reason) => {
                 // No simulated request should make a member stop.
-                return Err(Violation::new(
-                    "contract.output",
-                    format!("{} stopped unexpectedly: {reason}", show::member(member)),
-                ));
+                let detail = format!("{} stopped unexpectedly: {reason}", show::member(member));
+                return Err(Violation::new("contract.output", detail));
             }
         }
         Ok(())
     }
 
     fn send(&mut self, from: MemberId, to: MemberId, message: &Message) -> Result<(), Violation> {
-        self.raft.on_send(&mut self.facts, from, message)?;
-        self.cover_message(message);
+        let checks = &mut self.checks;
+        checks.raft.on_send(&mut checks.facts, from, message)?;
+        checks.coverage.on_message(message);
         let before = self.network.counts();
         let sent = self.network.send(self.now_ns, from, to, message);
-        let count = u64::from(sent.first.is_some()) + u64::from(sent.again.is_some());
-        let words = [2, from.0, to.0, count];
-        let bytes = sent
-            .first
-            .as_ref()
-            .map_or(&[][..], |delivery| &delivery.bytes);
-        self.trace.event(self.now_ns, &words, bytes, || {
-            let kind = message.kind().map(|kind| kind.as_str_name());
-            let rejected = if message.reject { " rejected" } else { "" };
-            let suffix = match count {
-                0 => " (dropped)",
-                1 => "",
-                _ => " (duplicated)",
-            };
-            let content = format!(
-                "{} term {} index {} commit {} entries {}{rejected}{suffix}",
-                kind.unwrap_or("?"),
-                message.term,
-                message.index,
-                message.commit,
-                message.entries.len(),
-            );
-            line(&name(from), format_args!("sends to {}", name(to)), content)
-        });
-        self.record_sent((from, to), message, before);
+        self.recorder.trace_send(from, to, message, &sent);
+        self.recorder
+            .sent((from, to), message, &self.network, before);
         if sent.is_refused {
             self.maybe_report_unreachable(from, to);
         }
-        for delivery in [sent.first, sent.again].into_iter().flatten() {
-            self.schedule(delivery.at_ns, Event::Deliver(delivery));
-        }
+        self.schedule_deliveries([sent.first, sent.again].into_iter().flatten());
         Ok(())
     }
 
     pub(super) fn on_delivery(&mut self, delivery: Delivery) {
         let (from, to) = (delivery.from, delivery.to);
-        self.trace.event(
-            self.now_ns,
-            &[3, from.0, to.0, delivery.number],
-            &[],
-            || {
-                let action = format!("receives from {}", name(from));
-                line(
-                    &name(to),
-                    action,
-                    format_args!("message {}", delivery.number),
-                )
-            },
-        );
-        let sent_ns = delivery.sent_ns;
-        let (before, link) = (self.network.counts(), (from, to, delivery.number));
+        let (number, sent_ns) = (delivery.number, delivery.sent_ns);
+        self.recorder.trace(&[3, from.0, to.0, number], &[], || {
+            let action = format!("receives from {}", name(from));
+            line(&name(to), action, format_args!("message {number}"))
+        });
+        let Some(message) = self.arrive(delivery) else {
+            return self.maybe_report_unreachable(from, to);
+        };
+        self.checks
+            .raft
+            .confirmations
+            .on_delivery(&message, sent_ns);
+        self.push_input(to, Input::Receive { from, message });
+    }
+
+    /// Completes a delivery. Returns `None` if the network drops it or the recipient is down.
+    pub(super) fn arrive(&mut self, delivery: Delivery) -> Option<Message> {
+        let link = (delivery.from, delivery.to, delivery.number);
+        let is_up = self.machines.is_running(delivery.to);
+        let before = self.network.counts();
         let message = self.network.arrive(delivery);
-        self.record_arrival(link, before);
-        let is_up = self.machines[&to].process.is_some();
-        if let (Some(message), true) = (message, is_up) {
-            self.raft.confirmations.on_delivery(&message, sent_ns);
-            return self.push_input(to, Input::Receive { from, message });
-        }
-        self.maybe_report_unreachable(from, to);
+        let counts = (before, self.network.counts());
+        self.recorder.arrival(link, counts, is_up);
+        message.filter(|_| is_up)
     }
 
     /// Notifies the sender, with probability `UNREACHABLE_PPM`, that a message to `to` was not
     /// delivered.
     fn maybe_report_unreachable(&mut self, from: MemberId, to: MemberId) {
-        let sender = self
-            .machines
-            .get_mut(&from)
-            .expect("the member has a machine");
+        let sender = &mut self.machines[&from];
         if sender.process.is_some() && sender.timing.chance(UNREACHABLE_PPM) {
             self.push_input(from, Input::Unreachable(to));
         }
@@ -344,96 +248,18 @@ impl World {
     /// Schedules a node step for the next timer deadline of the node or its watch hub.
     fn schedule_deadline_step(&mut self, member: MemberId) {
         let machine = &self.machines[&member];
-        let process = machine.process.as_ref().expect("the member is running");
+        let process = machine.process();
         let deadline = process.node.deadline().min(process.hub.deadline());
         if let Some(at_ns) = machine.clock.when(deadline) {
             self.schedule_step(member, at_ns.max(self.now_ns + 1_000));
         }
     }
 
-    /// Occasionally runs the checks that are too expensive for every node step.
-    fn audit(&mut self, member: MemberId) -> Result<(), Violation> {
-        if self.trace.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
-            let process = self.machines[&member].process.as_ref();
-            let process = process.expect("the member is running");
-            process.node.check_content();
-            process.hub.check();
+    /// Notifies each running member of the links that have gone up or down since the last poll.
+    pub(super) fn poll_links(&mut self) {
+        for (member, change) in link_changes(&self.machines, &self.network) {
+            self.push_input(member, change);
         }
-        if self.audit_stream.chance(AUDIT_CONTENT_PPM) {
-            self.audit_content(member)?;
-        }
-        if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
-            self.audit_durable_wal(member)?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn audit_content(&mut self, member: MemberId) -> Result<(), Violation> {
-        if self.corruption.is_altered(member) {
-            return Ok(());
-        }
-        let process = self.machines[&member]
-            .process
-            .as_ref()
-            .expect("the member is running");
-        let applied = process.node.applied().0;
-        if applied >= self.options.members {
-            let listed = process.node.status().members;
-            let (learners, voters) = listed.iter().partition(|member| member.is_learner);
-            let ids =
-                |members: Vec<&pb::Member>| members.iter().map(|it| MemberId(it.id)).collect();
-            let found = Members::new(ids(voters), ids(learners));
-            let urls = listed
-                .iter()
-                .map(|it| (MemberId(it.id), it.peer_urls.clone()));
-            let urls = urls.collect();
-            let addresses = &self.raft.addresses;
-            addresses.check(&mut self.facts, member, applied, &urls)?;
-            let history = &self.raft.history;
-            history.check(&mut self.facts, member, applied, &found)?;
-            self.check_configuration(member)?;
-        }
-        self.audit_auth(member)?;
-        let process = self.machines[&member].process.as_ref();
-        let view = process.expect("the member is running").node.view();
-        state::check_content(&mut self.facts, &self.ledger, member, &view)?;
-        self.check_reported_size(member, &view)?;
-        // Also hash at a multiple of 8, so that members at different revisions can be compared.
-        let rounded = view.revision().0 / 8 * 8;
-        for revision in [0, rounded] {
-            let at = if revision == 0 {
-                view.revision().0
-            } else {
-                revision
-            };
-            if self.ledger.model().is_empty_at(at) {
-                continue; // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
-            }
-            if let Some(hash) = self
-                .hashes
-                .check(&mut self.facts, member, &view, revision)?
-            {
-                let words = [7, member.0, u64::from(hash.hash)];
-                self.trace.event(self.now_ns, &words, &[], || {
-                    line(&name(member), "computes HashKV", show::hash(hash))
-                });
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Returns the learner promotion that `input` requests, if any.
-fn promotion(input: &Input, after: Index) -> Option<Promotion> {
-    match input {
-        Input::Request {
-            ticket,
-            request: Request::ChangeMembers(MembersChange::Promote(learner)),
-        } => Some(Promotion {
-            ticket: *ticket,
-            learner: *learner,
-            after,
-        }),
-        _ => None,
+        self.schedule_after(LINK_POLL_NS, Event::PollLinks);
     }
 }

@@ -1,19 +1,24 @@
-//! Simulates snapshot transfers, in which a Raft snapshot message travels together with the
-//! checkpoint file.
+//! Simulates the two ways in which a member's data leaves it: snapshot transfers and backups.
 //!
-//! As in the server, the receiver durably stores the file next to its own checkpoint before its
-//! node sees the message. The sender then learns whether the transfer succeeded.
+//! In a transfer, a Raft snapshot message travels together with the checkpoint file. As in the
+//! server, the receiver durably stores the file next to its own checkpoint before its node sees the
+//! message. The sender then learns whether the transfer succeeded.
+//!
+//! A backup is a slow download of a pinned view of the store, which the simulator encodes at the
+//! end of the download. Despite any writes and compactions in between, it must match the committed
+//! log at its index. If the process exits first, the client receives nothing.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
-use quorate_core::checkpoint::SnapshotFileWriter;
-use quorate_core::disk::{Content, DiskError};
-use quorate_core::replica;
-use quorate_core::types::{Index, MemberId};
+use quorate_core::checkpoint::{CheckpointError, SharedJob};
+use quorate_core::replica::{self, Work};
+use quorate_core::types::{Index, MemberId, Revision};
 use quorate_proto::raftpb::Message;
 
-use super::{Event, World, name};
-use crate::check::{Violation, configuration, show};
+use super::World;
+use super::event::{Event, ProcessEvent};
+use crate::check::{Violation, show};
+use crate::initial_members::name;
 use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
@@ -21,12 +26,14 @@ use crate::trace::line;
 /// One in this many snapshots first arrives without its file, and another one arrives with the
 /// wrong index.
 const SNAPSHOTS_PER_ANOMALY: u64 = 12;
+/// The typical time that a client takes to download a backup.
+const DOWNLOAD_NS: u64 = 100_000_000;
+/// The maximum number of WAL bytes copied per request.
+const COPY_BYTES: u64 = 4_096;
 
 /// A snapshot in flight.
 #[derive(Debug)]
-pub(super) struct SnapshotTransfer {
-    pub(super) from: MemberId,
-    pub(super) to: MemberId,
+pub(crate) struct SnapshotTransfer {
     message: Message,
     snapshot_file: Bytes,
     /// Whether the sender's disk had corrupted sectors when the file was read.
@@ -43,8 +50,9 @@ impl World {
         to: MemberId,
         mut message: Message,
     ) -> Result<(), Violation> {
-        self.raft.on_send(&mut self.facts, from, &message)?;
-        self.check_snapshot_membership(from, &message)?;
+        let facts = &mut self.checks.facts;
+        self.checks.raft.on_send(facts, from, &message)?;
+        self.checks.check_snapshot_membership(from, &message)?;
         let mut disk = self.machines[&from].disk.clone();
         let snapshot_file = replica::snapshot_to_send(&mut disk, &mut message);
         if disk.is_powered_off() {
@@ -52,32 +60,21 @@ impl World {
         }
         let before = self.network.counts();
         let delivery = self.network.send(self.now_ns, from, to, &message).first;
-        self.record_sent((from, to), &message, before);
+        self.recorder
+            .sent((from, to), &message, &self.network, before);
         let (Ok(snapshot_file), Some(delivery)) = (snapshot_file, delivery) else {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
         self.count("snapshot sent");
-        let words = [
-            8,
-            from.0,
-            to.0,
-            index_of(&message).0,
-            snapshot_file.len() as u64,
-        ];
-        self.trace.event(self.now_ns, &words, &[], || {
-            let (index, bytes) = (index_of(&message).0, snapshot_file.len());
-            let action = format!("sends to {}", name(to));
-            line(
-                &name(from),
-                action,
-                format_args!("snapshot at index {index}, {bytes} bytes"),
-            )
+        let (index, bytes) = (index_of(&message).0, snapshot_file.len() as u64);
+        let words = [8, from.0, to.0, index, bytes];
+        self.recorder.trace(&words, &[], || {
+            let details = format!("snapshot at index {index}, {bytes} bytes");
+            line(&name(from), format_args!("sends to {}", name(to)), details)
         });
         let at_ns = delivery.at_ns;
         let transfer = SnapshotTransfer {
-            from,
-            to,
             message,
             snapshot_file,
             may_be_corrupted: disk.is_corrupted(),
@@ -87,69 +84,41 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a snapshot message carries the membership at the snapshot's index, even if the
-    /// membership has changed since.
-    fn check_snapshot_membership(
-        &mut self,
-        from: MemberId,
-        message: &Message,
-    ) -> Result<(), Violation> {
-        let index = index_of(message).0;
-        let snapshot = message.snapshot.as_ref();
-        let Some(snapshot) = snapshot.filter(|_| index >= self.options.members) else {
-            return Ok(());
-        };
-        let expected = self.raft.history.at(index);
-        let found = &snapshot.metadata.conf_state;
-        configuration::check(&mut self.facts, from, index, found, expected)
-            .map_err(|it| it.with_summary("a snapshot was sent with the wrong membership"))
-    }
-
     pub(super) fn on_snapshot(&mut self, transfer: SnapshotTransfer) -> Result<(), Violation> {
         let SnapshotTransfer {
-            from,
-            to,
             mut message,
             snapshot_file,
             may_be_corrupted,
             delivery,
         } = transfer;
-        self.trace_member_event("is sent a snapshot", to, index_of(&message).0);
-        let is_up = self.machines[&to].process.is_some();
-        let (before, link) = (self.network.counts(), (from, to, delivery.number));
-        let arrived = self.network.arrive(delivery);
-        self.record_arrival(link, before);
-        if arrived.is_none() || !is_up {
+        let (from, to) = (delivery.from, delivery.to);
+        self.recorder
+            .member_event("is sent a snapshot", to, index_of(&message).0);
+        if self.arrive(delivery).is_none() {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         }
-        match mix(self.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
+        match mix(self.setup.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
             // Inject a message without its file, or a message whose index does not match the file.
             // The node must not install either.
-            0 => self.push_input(
-                to,
-                Input::Receive {
-                    from,
-                    message: message.clone(),
-                },
-            ),
+            0 => {
+                let message = message.clone();
+                self.push_input(to, Input::Receive { from, message });
+            }
             1 => {
                 self.count("snapshot of something else");
-                let snapshot = message
-                    .snapshot
-                    .as_mut()
-                    .expect("a snapshot message has a snapshot");
-                snapshot.metadata.index += 1;
+                if let Some(snapshot) = &mut message.snapshot {
+                    snapshot.metadata.index += 1;
+                }
             }
             _ => {}
         }
-        let stored = self.store_snapshot(to, index_of(&message), &snapshot_file);
+        let stored = self.machines[&to].store_snapshot(index_of(&message), &snapshot_file);
         if self.machines[&to].disk.is_powered_off() {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return self.lose_power(to);
         }
-        let lease = self.lease_config();
-        let content = snapshot_file;
+        let lease = self.setup.lease_config();
         let mut disk = self.machines[&to].disk.clone();
         let read = stored
             .ok()
@@ -158,23 +127,22 @@ impl World {
         self.push_input(from, Input::SnapshotSent { to, done });
         match read {
             None => Ok(()),
-            Some(Ok(snapshot_file)) => {
+            Some(Ok(image)) => {
                 self.count("snapshot received");
-                if self.corruption.is_altered(from) {
+                if self.checks.corruption.is_altered(from) {
                     self.count("snapshot of altered data");
-                    self.corruption.alter(to);
+                    self.checks.corruption.alter(to);
                 }
                 if !may_be_corrupted {
-                    self.check_snapshot_contents(to, snapshot_file.index().0, content)?;
+                    self.checks
+                        .check_snapshot_contents(to, image.index().0, snapshot_file)?;
                 }
-                self.push_input(
-                    to,
-                    Input::SnapshotReceived {
-                        from,
-                        message,
-                        image: snapshot_file,
-                    },
-                );
+                let received = Input::SnapshotReceived {
+                    from,
+                    message,
+                    image,
+                };
+                self.push_input(to, received);
                 Ok(())
             }
             Some(Err(error)) => {
@@ -182,63 +150,109 @@ impl World {
                     self.count("damaged snapshot refused");
                     return Ok(());
                 }
-                let detail = format!(
-                    "{} sent a snapshot that {} cannot read: {error}",
-                    show::member(from),
-                    show::member(to)
-                );
+                let (from, to) = (show::member(from), show::member(to));
+                let detail = format!("{from} sent a snapshot that {to} cannot read: {error}");
                 Err(Violation::new("contract.output", detail))
             }
         }
-    }
-
-    fn store_snapshot(
-        &mut self,
-        member: MemberId,
-        index: Index,
-        snapshot_file: &Bytes,
-    ) -> Result<(String, Content), DiskError> {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        machine.snapshots_received += 1;
-        let mut arrival =
-            SnapshotFileWriter::begin(machine.disk.clone(), index, machine.snapshots_received)?;
-        for part in snapshot_file.chunks(4096) {
-            arrival.write(part)?;
-        }
-        arrival.finish()
     }
 
     /// Updates the checkers and counters after the WAL writer has installed a received snapshot as
     /// the member's checkpoint.
     pub(super) fn on_snapshot_installed(&mut self, member: MemberId, index: Index) {
         self.count("snapshot installed");
-        if self.has_injected_failure() {
-            self.counts.insert("run with snapshots under faults", 1);
+        if self.healing.is_injecting_faults() && self.faults.has_injected_failure() {
+            self.checks.coverage.mark("run with snapshots under faults");
         }
-        self.checkpoints.on_checkpoint(member, index.0);
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        self.checks.checkpoints.on_checkpoint(member, index.0);
+        let machine = &mut self.machines[&member];
         machine.snapshots += 1;
-        let is_watched = machine
-            .process
-            .as_ref()
-            .is_some_and(|process| !process.streams.is_empty());
+        let is_watched = !machine.process().streams.is_empty();
         if machine.snapshots > 1 {
             self.count("snapshot installed again");
         }
         if is_watched {
             self.count("watch over a snapshot");
         }
-        self.trace_member_event("installs a snapshot", member, index.0);
+        self.recorder
+            .member_event("installs a snapshot", member, index.0);
+    }
+
+    /// Starts a client's backup download and schedules its completion.
+    pub(super) fn begin_backup(&mut self, member: MemberId, job: SharedJob) {
+        self.count("backup begun");
+        let download_ns = self.workload.backup_stream.with_tail(DOWNLOAD_NS);
+        let event = ProcessEvent::Backup(job, self.compact_revision(member));
+        self.schedule_in_process(self.now_ns + download_ns, member, event);
+    }
+
+    /// Completes a backup download and verifies the snapshot's size and contents.
+    pub(super) fn end_backup(
+        &mut self,
+        member: MemberId,
+        job: &SharedJob,
+        compacted: Revision,
+    ) -> Result<(), Violation> {
+        let index = job.index().0;
+        let (snapshot, bytes) = match stream_snapshot(job) {
+            Ok(sent) => sent,
+            Err(CheckpointError::Superseded) => {
+                // The member installed a snapshot from the leader, which aborts the backup.
+                self.count("backup ended by a snapshot");
+                return Ok(());
+            }
+            Err(error) => {
+                let detail = format!(
+                    "a backup from {} failed before it was complete, at index {index}: {error}",
+                    show::member(member)
+                );
+                return Err(Violation::new("snapshot.content", detail));
+            }
+        };
+        let sent = snapshot.len() as u64;
+        self.checks.expect("snapshot.content", sent == bytes, || {
+            format!(
+                "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
+                 but {bytes} were announced",
+                show::member(member)
+            )
+        })?;
+        self.count("backup taken");
+        // Like the server, also copy the WAL entries that follow the snapshot.
+        let copy = Work::Copy {
+            first: job.index().next(),
+            last: Index(u64::MAX),
+            bytes_max: COPY_BYTES,
+        };
+        self.queue_wal_work(member, copy);
+        if self.compact_revision(member) > compacted {
+            self.count("compacted under a backup");
+        }
+        self.recorder.member_event("backup", member, index);
+        if !self.setup.is_bootstrapped_at(index) {
+            return Ok(());
+        }
+        self.checks.check_snapshot_contents(member, index, snapshot)
+    }
+
+    fn compact_revision(&self, member: MemberId) -> Revision {
+        let node = &self.machines.process(member).node;
+        node.view().compact_revision()
     }
 }
 
 fn index_of(message: &Message) -> Index {
     let snapshot = message.snapshot.as_ref();
     Index(snapshot.map_or(0, |snapshot| snapshot.metadata.index))
+}
+
+/// Encodes the job's snapshot. Returns its bytes and the size that the job announced in advance.
+pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
+    let outline = job.stream_header()?;
+    let mut snapshot = Vec::new();
+    job.stream(&outline, |bytes| {
+        snapshot.extend_from_slice(bytes);
+        Ok(())
+    })?;
+    Ok((snapshot.into(), outline.bytes))
 }

@@ -5,47 +5,18 @@
 
 use quorate_core::boundary::Input;
 use quorate_core::checkpoint::Job;
-use quorate_core::disk::{Disk as _, DiskErrorKind};
+use quorate_core::disk::DiskErrorKind;
 use quorate_core::replica::{self, Work};
 use quorate_core::types::MemberId;
-use quorate_core::wal::{self, SegmentRequest, WalError};
+use quorate_core::wal::{SegmentRequest, WalError};
 
-use super::machine::{Process, WalStage};
-use super::{ProcessEvent, World};
-use crate::check::{Violation, durability, purging, show};
+use super::World;
+use super::event::{ProcessEvent, WalStage};
+use crate::check::{Violation, purging, show};
 
 impl World {
-    pub(super) fn wal_options(&self) -> wal::Options {
-        wal::Options {
-            segment_bytes: self.options.storage.segment_bytes,
-            ..wal::Options::default()
-        }
-    }
-
-    /// Returns the first Raft index of each of the member's WAL segments, in order.
-    fn segment_first_indexes(&self, member: MemberId) -> Vec<u64> {
-        let names = self.machines[&member]
-            .disk
-            .list(&self.wal_options().directory);
-        let mut names = names.unwrap_or_default();
-        names.sort_unstable();
-        let first = |name: &String| {
-            let (_, first) = name.strip_suffix(".wal")?.split_once('-')?;
-            u64::from_str_radix(first, 16).ok()
-        };
-        names.iter().filter_map(first).collect()
-    }
-
-    fn process(&mut self, member: MemberId) -> &mut Process {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        machine.process.as_mut().expect("the member is running")
-    }
-
     pub(super) fn queue_wal_work(&mut self, member: MemberId, work: Work) {
-        let process = self.process(member);
+        let process = self.machines.process_mut(member);
         process.wal_work.push(work);
         if !std::mem::replace(&mut process.wal_is_busy, true) {
             self.schedule_wal_append(member);
@@ -53,18 +24,14 @@ impl World {
     }
 
     fn schedule_wal_append(&mut self, member: MemberId) {
-        let done_ns = self.disk_done_ns(member, self.options.disk.write_ns, 0);
+        let done_ns = self.disk_done_ns(member, self.setup.options.disk.write_ns, 0);
         self.schedule_in_process(done_ns, member, ProcessEvent::Wal(WalStage::Append));
     }
 
     /// Samples the completion time of a disk operation that the member starts now.
     fn disk_done_ns(&mut self, member: MemberId, typical_ns: u64, stall_ppm: u32) -> u64 {
-        let now_ns = self.now_ns;
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        let (done_ns, stalls) = machine.disk_done_ns(now_ns, typical_ns, stall_ppm);
+        let machine = &mut self.machines[&member];
+        let (done_ns, stalls) = machine.disk_done_ns(self.now_ns, typical_ns, stall_ppm);
         if stalls {
             self.count("disk stalled");
         }
@@ -83,7 +50,7 @@ impl World {
     }
 
     fn append_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
-        let process = self.process(member);
+        let process = self.machines.process_mut(member);
         let mut work = std::mem::take(&mut process.wal_work);
         let is_copy = |work: &&Work| matches!(work, Work::Copy { .. });
         process.wal_copies_requested = work.iter().filter(is_copy).count();
@@ -96,7 +63,7 @@ impl World {
         if let Err(error) = appended {
             return self.on_wal_error(member, &error);
         }
-        let disk_options = self.options.disk;
+        let disk_options = self.setup.options.disk;
         let done_ns = match must_sync {
             true => self.disk_done_ns(member, disk_options.sync_ns, disk_options.stall_ppm),
             false => self.now_ns + 1,
@@ -106,7 +73,7 @@ impl World {
     }
 
     fn finish_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
-        let replica = &mut self.process(member).replica;
+        let replica = &mut self.machines.process_mut(member).replica;
         let mut completions = Vec::new();
         let finished = replica.finish(&mut completions);
         let batch = replica.batch();
@@ -114,36 +81,40 @@ impl World {
         let (purged, left) = (batch.purged, batch.left.is_some());
         for completion in completions {
             if let Input::Written(number) = completion {
-                self.trace_member_event("has written", member, number.0);
+                self.recorder.member_event("has written", member, number.0);
                 if must_sync {
-                    self.raft.on_written(member, number);
+                    self.checks.raft.on_written(member, number);
                 }
                 if let Some(before) = purge_before {
-                    self.checkpoints
-                        .check_purge(&mut self.facts, member, before.0)?;
+                    let facts = &mut self.checks.facts;
+                    self.checks
+                        .checkpoints
+                        .check_purge(facts, member, before.0)?;
                 }
             }
             self.push_input(member, completion);
         }
         if purged > 0 {
             self.count("log purged");
-            self.trace_member_event("purges segments", member, purged as u64);
+            self.recorder
+                .member_event("purges segments", member, purged as u64);
         }
         if let Err(error) = finished {
             return self.on_wal_error(member, &error);
         }
-        let process = self.process(member);
+        let process = self.machines.process_mut(member);
         let (requested, copies) = (process.wal_copies_requested, process.replica.take_copied());
-        self.check_wal_copies(member, requested, &copies)?;
+        self.checks.check_wal_copies(member, requested, &copies)?;
         if let Some(before) = purge_before {
-            let firsts = self.segment_first_indexes(member);
-            purging::check_purged(&mut self.facts, member, (before.0, purged), &firsts)?;
+            let directory = self.setup.wal_options().directory;
+            let firsts = self.machines[&member].segment_first_indexes(&directory);
+            purging::check_purged(&mut self.checks.facts, member, (before.0, purged), &firsts)?;
         }
         if left && self.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         self.schedule_preallocation(member)?;
-        let process = self.process(member);
+        let process = self.machines.process_mut(member);
         process.wal_is_busy = !process.wal_work.is_empty();
         if process.wal_is_busy {
             self.schedule_wal_append(member);
@@ -152,21 +123,20 @@ impl World {
     }
 
     fn schedule_preallocation(&mut self, member: MemberId) -> Result<(), Violation> {
-        if !self.options.storage.prepares_segments {
+        if !self.setup.options.storage.prepares_segments {
             return Ok(());
         }
-        let sync_ns = self.options.disk.sync_ns;
-        if let Some(order) = self.process(member).replica.needs_segment() {
-            let was_preallocating =
-                std::mem::replace(&mut self.process(member).is_preallocating, true);
-            self.facts
-                .expect("contract.output", !was_preallocating, || {
-                    format!(
-                        "{} requested a new WAL segment while the previous one was still being \
+        let sync_ns = self.setup.options.disk.sync_ns;
+        let process = self.machines.process_mut(member);
+        if let Some(order) = process.replica.needs_segment() {
+            let is_idle = !std::mem::replace(&mut process.is_preallocating, true);
+            self.checks.expect("contract.output", is_idle, || {
+                format!(
+                    "{} requested a new WAL segment while the previous one was still being \
                      preallocated",
-                        show::member(member)
-                    )
-                })?;
+                    show::member(member)
+                )
+            })?;
             let done_ns = self.disk_done_ns(member, sync_ns * 4, 0);
             self.schedule_in_process(done_ns, member, ProcessEvent::PreallocateSegment(order));
         }
@@ -185,56 +155,48 @@ impl World {
         if disk.is_powered_off() {
             return self.lose_power(member);
         }
-        self.trace_member_event("makes a segment", member, u64::from(made.is_ok()));
-        self.process(member).is_preallocating = false;
+        self.recorder
+            .member_event("makes a segment", member, u64::from(made.is_ok()));
+        self.machines.process_mut(member).is_preallocating = false;
         if let Ok(file) = made {
             self.count("segment prepared");
-            self.process(member).replica.supply_segment(file);
+            self.machines
+                .process_mut(member)
+                .replica
+                .supply_segment(file);
         }
         Ok(())
     }
 
     pub(super) fn schedule_checkpoint(&mut self, member: MemberId, job: Box<Job>) {
-        let sync_ns = self.options.disk.sync_ns;
-        let process = self.process(member);
-        assert!(
-            process.checkpoint.is_none(),
-            "only one checkpoint may be in progress"
-        );
-        process.checkpoint = Some(job);
+        let sync_ns = self.setup.options.disk.sync_ns;
+        let process = self.machines.process_mut(member);
+        let earlier = process.checkpoint.replace(job);
+        assert!(earlier.is_none(), "only one checkpoint may be in progress");
         let done_ns = self.disk_done_ns(member, sync_ns * 10, 0);
         self.schedule_in_process(done_ns, member, ProcessEvent::Checkpoint);
     }
 
     pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Result<(), Violation> {
         let mut disk = self.machines[&member].disk.clone();
-        let job = self
-            .process(member)
-            .checkpoint
-            .take()
-            .expect("a checkpoint job is pending");
+        let job = self.machines.process_mut(member).checkpoint.take();
+        let job = job.expect("a checkpoint job is pending");
         let index = job.index().0;
         let (written, completion) = replica::write_checkpoint(&mut disk, *job);
         if disk.is_powered_off() {
             return self.lose_power(member);
         }
-        let done = written.is_ok();
-        self.count(if done {
-            "checkpoint written"
-        } else {
-            "checkpoint failed"
-        });
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        if done {
+        if written.is_ok() {
+            self.count("checkpoint written");
+            let machine = &mut self.machines[&member];
             machine.checkpoints += 1;
             machine.checkpoint_index = index;
-            self.checkpoints.on_checkpoint(member, index);
-            self.audit_written_checkpoint(member, index)?;
+            self.checks.on_checkpoint(member, &disk, index)?;
+        } else {
+            self.count("checkpoint failed");
         }
-        self.trace_member_event("writes a checkpoint", member, index);
+        self.recorder
+            .member_event("writes a checkpoint", member, index);
         self.push_input(member, completion);
         Ok(())
     }
@@ -252,10 +214,8 @@ impl World {
         match error {
             // No injected disk fault removes an existing file, so this is a bug in the member.
             WalError::Disk(error) if error.kind == DiskErrorKind::NotFound => {
-                let detail = format!(
-                    "{} cannot find one of its own files: {error}",
-                    show::member(member)
-                );
+                let member = show::member(member);
+                let detail = format!("{member} cannot find one of its own files: {error}");
                 Err(Violation::new("contract.output", detail))
             }
             WalError::Disk(_) => self.exit_on_disk_error(member),
@@ -264,21 +224,11 @@ impl World {
                 self.exit_on_corruption(member, &error.to_string());
                 Ok(())
             }
-            error => Err(Violation::new(
-                "durable.recovered",
-                format!(
-                    "{} hit a WAL error on an undamaged disk: {error}",
-                    show::member(member)
-                ),
-            )),
+            error => {
+                let member = show::member(member);
+                let detail = format!("{member} hit a WAL error on an undamaged disk: {error}");
+                Err(Violation::new("durable.recovered", detail))
+            }
         }
-    }
-
-    /// Checks that the member's WAL would keep all synced entries if power were lost now.
-    pub(super) fn audit_durable_wal(&mut self, member: MemberId) -> Result<(), Violation> {
-        let options = self.wal_options();
-        let disk = &self.machines[&member].disk;
-        let shadow = self.raft.shadow(member);
-        durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
     }
 }

@@ -3,216 +3,121 @@
 //! A fault is counted under its name only if it took effect. Its consequences, such as dropped
 //! messages and failed syncs, are counted where they occur.
 
+mod alteration;
+mod bit_rot;
 mod links;
+mod quorum_loss;
+pub(super) mod state;
 mod triggers;
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use quorate_core::boundary::Input;
+use quorate_core::checkpoint::{self, DATABASE, Loaded};
 use quorate_core::types::MemberId;
 
-use super::{Event, World};
+use super::World;
+use super::event::Event;
+use super::requests::PROBES_PASS;
+use super::workload::call::Call;
 use crate::check::Violation;
+use crate::initial_members::name;
 use crate::network::LinkFault;
-use crate::plan::{Kind, RotTarget, Target, Trigger};
-use crate::random::{Purpose, Stream};
+use crate::plan::{Alteration, Direction, Kind, RotTarget, Shape};
 use crate::trace::line;
+use alteration::{alter_rows, replace_checkpoint};
+use quorum_loss::RecoveryTest;
+use state::FaultStage;
 
 /// The delay before data corruption is retried on a member that had no data to corrupt.
 const CORRUPTION_RETRY_NS: u64 = 250_000_000;
 
-/// The runtime state of one planned fault.
-pub(super) struct FaultState {
-    /// Randomness for choices that are made when the fault is injected.
-    stream: Stream,
-    /// The member that the fault was injected into.
-    pub(super) target: Option<MemberId>,
-    /// The target's incarnation after injection, so that ending the fault does not affect a later
-    /// process.
-    incarnation: u64,
-    stage: FaultStage,
-    /// The number of steps taken by a multi-step fault.
-    steps: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FaultStage {
-    Pending,
-    Active,
-    Ended,
-}
-
-impl FaultState {
-    pub(super) fn new(seed: u64, number: usize) -> Self {
-        Self {
-            stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
-            target: None,
-            incarnation: 0,
-            stage: FaultStage::Pending,
-            steps: 0,
-        }
-    }
-}
-
 impl World {
-    /// Returns whether the run is in its fault injection phase and at least one fault other than a
-    /// membership change has started.
-    pub(super) fn has_injected_failure(&self) -> bool {
-        let mut faults = self.faults.iter().zip(&self.options.plan);
-        self.is_injecting_faults()
-            && faults.any(|(state, fault)| {
-                state.stage != FaultStage::Pending && !fault.kind.spec().changes_members
-            })
-    }
-
-    /// Returns the random stream of fault `number`, for choices that are made when it is injected.
-    pub(super) fn fault_stream(&mut self, number: usize) -> &mut Stream {
-        &mut self.faults[number].stream
-    }
-
-    /// Schedules the start of every fault in the plan.
-    pub(super) fn schedule_plan(&mut self) {
-        for number in 0..self.options.plan.len() {
-            let from = &self.options.plan[number].from;
-            let at_ns = from.latest_ns();
-            if matches!(from, Trigger::When { .. }) {
-                self.conditional_faults.push(number);
-            }
-            self.schedule(at_ns, Event::FaultBegins(number));
-        }
-    }
-
-    fn choose_target(&mut self, number: usize) -> Option<MemberId> {
-        let leader = self.leader();
-        let members = self.members();
-        let target = self.options.plan[number].target.clone();
-        let earlier_target = match target {
-            Target::SameAs(other) | Target::NotSameAs(other) => self.faults[other].target,
-            _ => None,
-        };
-        let stream = &mut self.faults[number].stream;
-        let mut others_than = |excluded: Option<MemberId>| {
-            let others: Vec<_> = members
-                .iter()
-                .copied()
-                .filter(|member| Some(*member) != excluded)
-                .collect();
-            (!others.is_empty()).then(|| *stream.pick(&others))
-        };
-        match target {
-            Target::Any => others_than(None),
-            Target::Leader => leader.or_else(|| others_than(None)),
-            Target::Follower => others_than(leader),
-            Target::Member(member_number) => {
-                let mut machines = self.machines.iter();
-                machines
-                    .find(|(_, machine)| machine.number == member_number)
-                    .map(|(member, _)| *member)
-            }
-            Target::SameAs(_) => earlier_target,
-            Target::NotSameAs(_) => others_than(earlier_target),
-        }
-    }
-
     /// Chooses a target for fault `number` and injects the fault, unless it has already started or
     /// the fault injection phase is over.
     pub(super) fn begin_fault(&mut self, number: usize) -> Result<(), Violation> {
-        if !self.is_injecting_faults() || self.faults[number].stage != FaultStage::Pending {
+        if !self.healing.is_injecting_faults()
+            || !self.faults.leave_stage(number, FaultStage::Pending)
+        {
             return Ok(());
         }
-        self.conditional_faults.retain(|waiting| *waiting != number);
-        self.faults[number].stage = FaultStage::Ended;
-        let Some(member) = self.choose_target(number) else {
+        let leader = self.leader();
+        let Some(member) = self.faults.choose_target(number, &self.machines, leader) else {
             return Ok(());
         };
-        let kind = self.options.plan[number].kind.clone();
-        if self.machines[&member].process.is_none() && kind.spec().needs_process {
+        let fault = &mut self.faults.states[number];
+        let kind = fault.plan.kind.clone();
+        if !self.machines.is_running(member) && kind.spec().needs_process {
             return Ok(()); // The target is down, so skip the fault.
         }
-        let state = &mut self.faults[number];
-        state.target = Some(member);
-        state.incarnation = self.machines[&member].incarnation;
-        self.trace_member_event(kind.name(), member, number as u64);
+        fault.target = Some(member);
+        fault.incarnation = self.machines[&member].incarnation;
+        self.recorder
+            .member_event(kind.name(), member, number as u64);
         if !kind.is_momentary() {
-            self.faults[number].stage = FaultStage::Active;
-            let until = &self.options.plan[number].until;
-            let at_ns = self.now_ns + until.latest_ns();
-            if matches!(until, Trigger::When { .. }) {
-                self.conditional_faults.push(number);
-            }
-            self.schedule(at_ns, Event::FaultEnds(number));
+            let duration_ns = self.faults.activate(number);
+            self.schedule_after(duration_ns, Event::FaultEnds(number));
         }
         if self.inject(number, member, &kind)? {
             self.count(kind.name());
         } else if matches!(kind, Kind::Alter(_)) {
             // The member has no checkpoint with live keys yet, so retry later.
-            self.faults[number].stage = FaultStage::Pending;
-            self.schedule(
-                self.now_ns + CORRUPTION_RETRY_NS,
-                Event::FaultBegins(number),
-            );
+            self.faults.states[number].stage = FaultStage::Pending;
+            self.schedule_after(CORRUPTION_RETRY_NS, Event::FaultBegins(number));
         }
         Ok(())
     }
 
     /// Injects a fault into `member`. Returns `false` if the fault had no effect.
     fn inject(&mut self, number: usize, member: MemberId, kind: &Kind) -> Result<bool, Violation> {
-        match kind {
-            Kind::Crash => {
-                self.crash(member);
-                self.faults[number].incarnation = self.machines[&member].incarnation;
-            }
-            Kind::PowerLoss => {
-                self.power_off(member);
-                self.faults[number].incarnation = self.machines[&member].incarnation;
+        let (fault, machine) = (&mut self.faults.states[number], &mut self.machines[&member]);
+        match *kind {
+            Kind::Crash | Kind::PowerLoss => {
+                match kind {
+                    Kind::Crash => self.crash(member),
+                    _ => self.power_off(member),
+                }
+                self.faults.states[number].incarnation = self.machines[&member].incarnation;
             }
             Kind::PowerLossAll => self.lose_all_power()?,
-            Kind::RollingRestart => self.step_fault(number)?,
+            Kind::RollingRestart | Kind::Flap(..) => self.step_fault(number),
             Kind::Pause => self.pause(member),
             Kind::Suspend => {
+                machine.clock.freeze(self.now_ns);
                 self.pause(member);
-                let now_ns = self.now_ns;
-                let machine = self
-                    .machines
-                    .get_mut(&member)
-                    .expect("the member has a machine");
-                machine.clock.freeze(now_ns);
             }
-            Kind::Transfer => self.transfer_leadership(member),
+            Kind::Transfer => {
+                self.count("leader transfer");
+                self.probe(member, Call::Transfer).expect(PROBES_PASS);
+            }
             Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
-            Kind::UpdateUrls => self.change_urls(member)?,
-            Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, *alteration),
-            Kind::LoseQuorum => return self.lose_quorum(number),
             Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
+            Kind::UpdateUrls => self.change_urls(member)?,
+            Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
+            Kind::LoseQuorum => {
+                let (setup, machines, checks) = (&self.setup, &self.machines, &mut self.checks);
+                return RecoveryTest {
+                    setup,
+                    machines,
+                    checks,
+                    fault,
+                }
+                .run();
+            }
             Kind::ClockRate(rate) => {
-                let now_ns = self.now_ns;
-                let machine = self
-                    .machines
-                    .get_mut(&member)
-                    .expect("the member has a machine");
-                machine.clock.set_rate(now_ns, *rate);
+                machine.clock.set_rate(self.now_ns, rate);
                 // Inform the lease checker now: a paused process takes no node steps, but its
                 // leases still age at the new rate.
-                self.leases.on_rate(*rate);
-                self.reschedule_timers(member);
+                self.checks.leases.on_rate(rate);
+                self.wake(member); // Recomputes the timer deadlines.
             }
-            Kind::WallJump(by_ms) => {
-                let machine = self
-                    .machines
-                    .get_mut(&member)
-                    .expect("the member has a machine");
-                machine.clock.jump_wall(*by_ms);
-            }
+            Kind::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
             Kind::Partition(shape, direction) => {
-                return Ok(self.partition(number, member, *shape, *direction));
+                return Ok(self.partition(number, shape, direction));
             }
-            Kind::Flap(..) => self.step_fault(number)?,
-            Kind::SlowLinks(factor) => {
-                return Ok(self.degrade_links(number, member, LinkFault::Slow(*factor)));
-            }
-            Kind::LossyLinks(ppm) => {
-                return Ok(self.degrade_links(number, member, LinkFault::Lossy(*ppm)));
-            }
-            Kind::NarrowLinks(bytes) => {
-                return Ok(self.degrade_links(number, member, LinkFault::Narrow(*bytes)));
-            }
+            Kind::SlowLinks(factor) => return Ok(self.degrade(number, LinkFault::Slow(factor))),
+            Kind::LossyLinks(ppm) => return Ok(self.degrade(number, LinkFault::Lossy(ppm))),
+            Kind::NarrowLinks(bytes) => return Ok(self.degrade(number, LinkFault::Narrow(bytes))),
             Kind::Reset => return Ok(self.reset_connections(number, member)),
             _ => return Ok(self.inject_disk_fault(number, member, kind)),
         }
@@ -221,10 +126,7 @@ impl World {
 
     /// Injects a disk fault. Returns `false` if the fault had no effect.
     fn inject_disk_fault(&mut self, number: usize, member: MemberId, kind: &Kind) -> bool {
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
+        let machine = &mut self.machines[&member];
         let disk = &machine.disk;
         match kind {
             Kind::Fuse(operations) => disk.set_crash_point(*operations),
@@ -232,7 +134,7 @@ impl World {
             Kind::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
             Kind::SlowDisk(factor) => machine.disk_delay_factor = *factor,
             Kind::StalledDisk => {
-                let length_ns = self.options.plan[number].until.latest_ns();
+                let length_ns = self.faults.states[number].plan.until.latest_ns();
                 machine.stalled_until_ns = self.now_ns + length_ns;
             }
             Kind::LostWrite => disk.lose_next_write(),
@@ -241,111 +143,181 @@ impl World {
                 let sector = disk.rot(|path| match rot_target {
                     RotTarget::Anywhere => true,
                     RotTarget::Log => path.starts_with("member/wal/"),
-                    RotTarget::Image => path == quorate_core::checkpoint::DATABASE,
+                    RotTarget::Image => path == DATABASE,
                 });
                 let Some(sector) = sector else { return false };
-                self.trace.event(self.now_ns, &[10], sector.as_bytes(), || {
-                    line(&super::name(member), "suffers bit rot in", &sector)
+                self.recorder.trace(&[10], sector.as_bytes(), || {
+                    line(&name(member), "suffers bit rot in", &sector)
                 });
-                self.corrupt_file_backed_value(number, member, &sector);
+                if self
+                    .faults
+                    .corrupt_file_backed_value(number, &self.machines, &sector)
+                {
+                    self.count("borrowed value rotted");
+                }
             }
             other => unreachable!("{other:?} is not a disk fault"),
         }
         true
     }
 
+    /// Cuts the links of a partition on behalf of fault `number`. Returns `false` if no link was
+    /// cut.
+    fn partition(&mut self, number: usize, shape: Shape, direction: Direction) -> bool {
+        let members = self.machines.members();
+        let links = self.faults.states[number].links_to_cut(&members, shape, direction);
+        for &(from, to) in &links {
+            self.network.add_fault(number, from, to, LinkFault::Cut);
+        }
+        if links.is_empty() {
+            return false;
+        }
+        self.count(match shape {
+            Shape::Isolate => "one cut off",
+            Shape::Split(_) => "some cut off",
+            Shape::Halves => "halves cut apart",
+            Shape::Bridge => "halves cut apart but for a bridge",
+            Shape::Shatter => "all cut apart",
+        });
+        if direction != Direction::Both {
+            self.count("cut in one direction");
+        }
+        true
+    }
+
+    /// Applies `link_fault` to all links of the fault's target, in both directions. Returns `false`
+    /// if the target has no peers.
+    fn degrade(&mut self, number: usize, link_fault: LinkFault) -> bool {
+        let member = self.faults.states[number].member();
+        let peers = self.machines.peers_of(member);
+        for &peer in &peers {
+            self.network.add_fault(number, member, peer, link_fault);
+            self.network.add_fault(number, peer, member, link_fault);
+        }
+        !peers.is_empty()
+    }
+
+    /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
+    /// message was in flight.
+    fn reset_connections(&mut self, number: usize, member: MemberId) -> bool {
+        let mut others = self.machines.peers_of(member);
+        let stream = &mut self.faults.states[number].stream;
+        if others.len() > 1 && stream.chance(500_000) {
+            others = vec![*stream.pick(&others)];
+        }
+        let mut lost = 0;
+        for other in others {
+            lost += self.network.reset(member, other);
+            for (from, to) in [(member, other), (other, member)] {
+                self.push_input(from, Input::Unreachable(to));
+            }
+        }
+        lost > 0
+    }
+
+    /// Removes the link faults caused by fault `number` and schedules the messages that they had
+    /// buffered.
+    fn heal_links(&mut self, number: usize) {
+        let held = self.network.end_fault(self.now_ns, number);
+        self.schedule_deliveries(held);
+    }
+
+    /// Changes one row in the member's checkpoint and restarts the member. Returns `false` if there
+    /// is no usable checkpoint yet or the rewrite fails.
+    fn corrupt_checkpoint(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        alteration: Alteration,
+    ) -> Result<bool, Violation> {
+        let machine = &self.machines[&member];
+        let checkpoint_bytes = machine.disk.read_file(DATABASE);
+        let checkpoint_bytes = checkpoint_bytes.filter(|_| !machine.disk.is_corrupted());
+        let Some(Ok(Loaded { contents, rows })) = checkpoint_bytes.map(checkpoint::load) else {
+            return Ok(false);
+        };
+        let rows: Result<Vec<_>, _> = rows.collect();
+        let rows = rows.expect("the rows of an intact checkpoint are readable");
+        let stream = &mut self.faults.states[number].stream;
+        let Some(rows) = alter_rows(rows, alteration, stream) else {
+            return Ok(false);
+        };
+        self.crash(member);
+        self.checks.corruption.alter(member);
+        let mut disk = self.machines[&member].disk.clone();
+        let replaced = replace_checkpoint(&mut disk, &contents, rows);
+        if disk.is_powered_off() {
+            self.lose_power(member)?;
+            return Ok(false);
+        }
+        self.boot_later(member);
+        Ok(replaced.is_ok())
+    }
+
     /// Advances a multi-step fault: restarts the next member of a rolling restart, or toggles a
     /// flapping partition.
-    pub(super) fn step_fault(&mut self, number: usize) -> Result<(), Violation> {
-        let state = &mut self.faults[number];
-        if state.stage != FaultStage::Active {
-            return Ok(());
+    pub(super) fn step_fault(&mut self, number: usize) {
+        let fault = &mut self.faults.states[number];
+        if fault.stage != FaultStage::Active {
+            return;
         }
-        let step = state.steps;
-        state.steps += 1;
-        match self.options.plan[number].kind {
+        let step = fault.steps;
+        fault.steps += 1;
+        match fault.plan.kind {
             Kind::Flap(shape, direction, period_ns) => {
-                let member = self.faults[number]
-                    .target
-                    .expect("an active fault has a target");
                 if step.is_multiple_of(2) {
-                    self.partition(number, member, shape, direction);
+                    self.partition(number, shape, direction);
                 } else {
                     self.heal_links(number);
                 }
-                self.schedule(self.now_ns + period_ns, Event::FaultSteps(number));
+                self.schedule_after(period_ns, Event::FaultSteps(number));
             }
             Kind::RollingRestart => {
-                let count = self.members().len() as u64;
-                let period_ns = self.options.plan[number].until.latest_ns() / count;
-                let member = self.members()[(step % count) as usize];
-                if self.machines[&member].process.is_some() {
+                let members = self.machines.members();
+                let count = members.len() as u64;
+                let period_ns = fault.plan.until.latest_ns() / count;
+                let member = members[(step % count) as usize];
+                if self.machines.is_running(member) {
                     self.crash(member);
-                    let incarnation = self.machines[&member].incarnation;
-                    let at_ns = self.now_ns + period_ns / 3;
-                    self.schedule(
-                        at_ns,
-                        Event::Boot {
-                            member,
-                            incarnation,
-                        },
-                    );
+                    self.schedule_boot(period_ns / 3, member);
                 }
                 if step + 1 < count {
-                    self.schedule(self.now_ns + period_ns, Event::FaultSteps(number));
+                    self.schedule_after(period_ns, Event::FaultSteps(number));
                 }
             }
             _ => unreachable!("only flapping partitions and rolling restarts have steps"),
         }
-        Ok(())
     }
 
     pub(super) fn lose_all_power(&mut self) -> Result<(), Violation> {
-        let members = self.members();
-        for member in members {
-            self.lose_power(member)?;
-        }
-        Ok(())
+        let mut members = self.machines.members().into_iter();
+        members.try_for_each(|member| self.lose_power(member))
     }
 
     /// Ends fault `number` and undoes its effect, if the fault is active.
     pub(super) fn end_fault(&mut self, number: usize) {
-        if self.faults[number].stage != FaultStage::Active {
+        if !self.faults.leave_stage(number, FaultStage::Active) {
             return;
         }
-        self.conditional_faults.retain(|waiting| *waiting != number);
-        self.faults[number].stage = FaultStage::Ended;
-        let member = self.faults[number]
-            .target
-            .expect("an active fault has a target");
-        let kind = self.options.plan[number].kind.clone();
-        self.trace_member_event("is rid of", member, number as u64);
+        let fault = &self.faults.states[number];
+        let (member, incarnation) = (fault.member(), fault.incarnation);
+        self.recorder
+            .member_event("is rid of", member, number as u64);
         let now_ns = self.now_ns;
-        let is_same_process = self.machines[&member].incarnation == self.faults[number].incarnation;
-        let machine = self
-            .machines
-            .get_mut(&member)
-            .expect("the member has a machine");
-        match kind {
+        let machine = &mut self.machines[&member];
+        match fault.plan.kind {
             Kind::Crash | Kind::PowerLoss => {
-                let incarnation = self.faults[number].incarnation;
-                self.schedule(
-                    now_ns,
-                    Event::Boot {
-                        member,
-                        incarnation,
-                    },
-                );
+                self.schedule(now_ns, Event::Boot(member, incarnation))
             }
             Kind::Pause | Kind::Suspend => {
                 machine.clock.thaw(now_ns);
-                if is_same_process && machine.is_paused {
+                if machine.incarnation == incarnation && machine.is_paused {
                     self.resume(member);
                 }
             }
             Kind::ClockRate(_) => {
                 machine.clock.set_rate(now_ns, 1_000_000);
-                self.reschedule_timers(member);
+                self.wake(member);
             }
             Kind::SlowDisk(_) => machine.disk_delay_factor = 1,
             Kind::StalledDisk => machine.stalled_until_ns = now_ns,
@@ -361,17 +333,42 @@ impl World {
 
     /// Ends all active faults and cancels those that have not started.
     pub(super) fn end_all_faults(&mut self) {
-        for number in 0..self.faults.len() {
+        for number in 0..self.faults.states.len() {
             self.end_fault(number);
-            self.faults[number].stage = FaultStage::Ended;
+            self.faults.leave_stage(number, FaultStage::Pending);
         }
-        self.conditional_faults.clear();
     }
 
-    /// Schedules a node step after a clock rate change, so that timer deadlines are recomputed.
-    fn reschedule_timers(&mut self, member: MemberId) {
-        if self.machines[&member].process.is_some() {
-            self.schedule_step(member, self.now_ns + 1_000);
+    /// Starts or ends each fault whose trigger condition now holds.
+    pub(super) fn poll_triggers(&mut self) {
+        if self.healing.is_injecting_faults() {
+            for event in self.faults.take_triggered(&self.machines, &self.checks) {
+                self.count("condition met");
+                self.schedule(self.now_ns, event);
+            }
         }
+    }
+
+    /// Handles `event`, and treats a panic about a corrupted file-backed value as an exit of
+    /// `member`. Other panics propagate.
+    pub(super) fn handle_with_bit_rot(
+        &mut self,
+        member: MemberId,
+        event: Event,
+    ) -> Result<bool, Violation> {
+        if matches!(event, Event::Heal) {
+            self.crash(member);
+            return self.handle(event);
+        }
+        let panic = match catch_unwind(AssertUnwindSafe(|| self.handle(event))) {
+            Ok(handled) => return handled,
+            Err(panic) => panic,
+        };
+        let Some(message) = bit_rot::corruption_message(&*panic) else {
+            resume_unwind(panic);
+        };
+        self.count("borrowed value refused");
+        self.exit_on_corruption(member, message);
+        Ok(true)
     }
 }

@@ -2,86 +2,91 @@
 
 use quorate_core::types::MemberId;
 
-use super::super::{Event, World};
-use super::FaultStage;
+use super::state::{FaultStage, Faults};
 use crate::plan::{Field, Subject, Term, Trigger};
+use crate::world::checks::Checkers;
+use crate::world::event::Event;
+use crate::world::machine::Machines;
 
-impl World {
-    /// Starts or ends each fault whose trigger condition now holds.
-    pub(in super::super) fn poll_triggers(&mut self) {
-        if self.conditional_faults.is_empty() || !self.is_injecting_faults() {
-            return;
-        }
-        for number in self.conditional_faults.clone() {
-            let fault = &self.options.plan[number];
-            let (trigger, event) = match self.faults[number].stage {
-                FaultStage::Pending => (&fault.from, Event::FaultBegins(number)),
-                FaultStage::Active => (&fault.until, Event::FaultEnds(number)),
-                FaultStage::Ended => continue,
+impl Faults {
+    /// Returns the start or end event of each fault whose trigger condition now holds, and stops
+    /// watching those conditions.
+    pub(super) fn take_triggered(&mut self, machines: &Machines, checks: &Checkers) -> Vec<Event> {
+        let mut events = Vec::new();
+        let mut waiting = std::mem::take(&mut self.conditional);
+        waiting.retain(|&number| {
+            let fault = &self.states[number];
+            let (trigger, event) = match fault.stage {
+                FaultStage::Pending => (&fault.plan.from, Event::FaultBegins(number)),
+                FaultStage::Active => (&fault.plan.until, Event::FaultEnds(number)),
+                FaultStage::Ended => return true,
             };
-            if let Trigger::When { predicate, .. } = trigger
-                && predicate.holds(|term| self.evaluate_term(term))
-            {
-                self.conditional_faults.retain(|waiting| *waiting != number);
-                self.count("condition met");
-                self.schedule(self.now_ns, event);
-            }
-        }
+            let holds = matches!(trigger, Trigger::When { predicate, .. }
+                if predicate.holds(|term| self.evaluate(term, machines, checks)));
+            events.extend(holds.then_some(event));
+            !holds
+        });
+        self.conditional = waiting;
+        events
     }
 
-    fn evaluate_term(&self, term: Term) -> Option<i64> {
+    fn evaluate(&self, term: Term, machines: &Machines, checks: &Checkers) -> Option<i64> {
+        let of_member = |member, field| member_field(member, field, machines, checks);
         let value = match term.shown {
             None => 0,
-            Some((Subject::Cluster, field)) => self.cluster_field(field)?,
-            Some((Subject::Leader, field)) => self.member_field(self.leader()?, field)?,
+            Some((Subject::Cluster, field)) => cluster_field(field, machines, checks)?,
+            Some((Subject::Leader, field)) => of_member(checks.leader(machines)?, field)?,
             Some((Subject::Member(number), field)) => {
-                let mut machines = self.machines.iter();
-                let (member, _) = machines.find(|(_, machine)| machine.number == number)?;
-                self.member_field(*member, field)?
+                of_member(machines.by_number(number)?, field)?
             }
             Some((Subject::TargetOf(fault), Field::Begun)) => {
-                i64::from(self.faults[fault].stage != FaultStage::Pending)
+                i64::from(self.states[fault].stage != FaultStage::Pending)
             }
             Some((Subject::TargetOf(fault), Field::Over)) => {
-                i64::from(self.faults[fault].stage == FaultStage::Ended)
+                i64::from(self.states[fault].stage == FaultStage::Ended)
             }
             Some((Subject::TargetOf(fault), field)) => {
-                self.member_field(self.faults[fault].target?, field)?
+                of_member(self.states[fault].target?, field)?
             }
         };
         Some(value + term.plus)
     }
+}
 
-    fn cluster_field(&self, field: Field) -> Option<i64> {
-        match field {
-            Field::Committed | Field::Last | Field::Applied => Some(self.ledger.last() as i64),
-            Field::Revision => Some(self.ledger.model().revision()),
-            Field::Compacted => Some(self.ledger.model().compacted()),
-            Field::Voters => Some(self.raft.history.last().voters.len() as i64),
-            Field::Leads => Some(i64::from(self.leader().is_some())),
-            _ => None,
-        }
+fn cluster_field(field: Field, machines: &Machines, checks: &Checkers) -> Option<i64> {
+    match field {
+        Field::Committed | Field::Last | Field::Applied => Some(checks.ledger.last() as i64),
+        Field::Revision => Some(checks.ledger.model().revision()),
+        Field::Compacted => Some(checks.ledger.model().compacted()),
+        Field::Voters => Some(checks.voter_count() as i64),
+        Field::Leads => Some(i64::from(checks.leader(machines).is_some())),
+        _ => None,
     }
+}
 
-    fn member_field(&self, member: MemberId, field: Field) -> Option<i64> {
-        let machine = &self.machines[&member];
-        if field == Field::Runs {
-            return Some(i64::from(machine.process.is_some()));
-        }
-        let process = machine.process.as_ref()?;
-        let position = self.raft.position(member);
-        Some(match field {
-            Field::Term => position.term as i64,
-            Field::Committed => position.committed as i64,
-            Field::Applied => position.applied as i64,
-            Field::Last => self.raft.shadow(member).memory.last() as i64,
-            Field::Durable => self.raft.shadow(member).durable.last() as i64,
-            Field::Revision => process.node.view().revision().0,
-            Field::Compacted => process.node.view().compact_revision().0,
-            Field::Leads => i64::from(position.leads),
-            Field::Checkpoints => machine.checkpoints as i64,
-            Field::Snapshots => machine.snapshots as i64,
-            Field::Runs | Field::Voters | Field::Begun | Field::Over => return None,
-        })
+fn member_field(
+    member: MemberId,
+    field: Field,
+    machines: &Machines,
+    checks: &Checkers,
+) -> Option<i64> {
+    let machine = &machines[&member];
+    if field == Field::Runs {
+        return Some(i64::from(machine.process.is_some()));
     }
+    let process = machine.process.as_ref()?;
+    let position = checks.raft.position(member);
+    Some(match field {
+        Field::Term => position.term as i64,
+        Field::Committed => position.committed as i64,
+        Field::Applied => position.applied as i64,
+        Field::Last => checks.raft.shadow(member).memory.last() as i64,
+        Field::Durable => checks.raft.shadow(member).durable.last() as i64,
+        Field::Revision => process.node.view().revision().0,
+        Field::Compacted => process.node.view().compact_revision().0,
+        Field::Leads => i64::from(position.leads),
+        Field::Checkpoints => machine.checkpoints as i64,
+        Field::Snapshots => machine.snapshots as i64,
+        Field::Runs | Field::Voters | Field::Begun | Field::Over => return None,
+    })
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::boundary::{Config, Input, Output, Request, RequestIds};
+use quorate_core::boundary::{Config, Input, Output, Request};
 use quorate_core::checkpoint::{MemberRecord, SharedJob};
 use quorate_core::error::RequestError;
 use quorate_core::member::{cluster_id, member_id};
@@ -25,12 +25,15 @@ use quorate_core::types::{MemberId, Revision, Ticket, Time};
 use quorate_core::wal::Metadata;
 use quorate_proto::etcdserverpb as pb;
 
-use super::World;
-use super::backups::stream_snapshot;
-use super::workload::probe_key;
+use super::state::FaultState;
 use crate::check::{Violation, show};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream};
+use crate::world::checks::Checkers;
+use crate::world::machine::Machines;
+use crate::world::setup::Setup;
+use crate::world::snapshots::stream_snapshot;
+use crate::world::workload::call::{probe_key, put_key};
 
 /// The time within which a recovered cluster must respond to a write.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -48,15 +51,22 @@ impl RestoreObserver for NoopObserver {
     }
 }
 
-impl World {
-    /// Runs the recovery test for fault `number`. Returns `false` if no member can serve as the
-    /// survivor.
-    pub(super) fn lose_quorum(&mut self, number: usize) -> Result<bool, Violation> {
-        let voters = self.raft.history.last().voters.clone();
+/// The recovery test of one fault.
+pub(super) struct RecoveryTest<'a> {
+    pub(super) setup: &'a Setup,
+    pub(super) machines: &'a Machines,
+    pub(super) checks: &'a mut Checkers,
+    pub(super) fault: &'a mut FaultState,
+}
+
+impl RecoveryTest<'_> {
+    /// Runs the test. Returns `false` if no member can serve as the survivor.
+    pub(super) fn run(&mut self) -> Result<bool, Violation> {
+        let voters = self.checks.raft.history.last().voters.clone();
         let quorum = voters.len() / 2 + 1;
         let intact = |member: &MemberId| !self.machines[member].disk.is_corrupted();
         let mut remaining: Vec<_> = voters.iter().copied().filter(intact).collect();
-        let stream = self.fault_stream(number);
+        let stream = &mut self.fault.stream;
         let count = stream.between(1, (quorum as u64 - 1).max(1)) as usize;
         while remaining.len() > count {
             let lost = stream.below(remaining.len() as u64) as usize;
@@ -81,22 +91,18 @@ impl World {
         let Some(survivor) = best else {
             return Ok(false);
         };
-        self.check_no_split_brain(number, &survivor)?;
-        self.check_recovered_cluster(number, survivor)?;
+        self.check_no_split_brain(&survivor)?;
+        self.check_recovered_cluster(survivor)?;
         Ok(true)
     }
 
     /// Runs the safety check of `recover` against the cluster as it is, before anything is lost.
     /// Each running member reports its status, responds with an error, or is cut off.
-    fn check_no_split_brain(
-        &mut self,
-        number: usize,
-        survivor: &Survivor,
-    ) -> Result<(), Violation> {
+    fn check_no_split_brain(&mut self, survivor: &Survivor) -> Result<(), Violation> {
         let mut evidence = Vec::new();
         let mut may_serve = None;
         for id in survivor.others().iter().map(|record| record.id) {
-            let visibility = self.fault_stream(number).below(3);
+            let visibility = self.fault.stream.below(3);
             let process = self.machines.get(&id).and_then(|it| it.process.as_ref());
             let Some(node) = process.map(|process| &process.node) else {
                 evidence.push((id, Evidence::Down));
@@ -108,16 +114,11 @@ impl World {
             let status = node.status();
             let identity = Metadata {
                 member: id,
-                cluster: self.cluster,
+                cluster: self.setup.cluster,
             };
             let last = (status.last.1, status.last.0);
-            let status = PeerStatus::new(
-                identity,
-                status.leader,
-                last,
-                status.committed,
-                status.revision,
-            );
+            let (committed, revision) = (status.committed, status.revision);
+            let status = PeerStatus::new(identity, status.leader, last, committed, revision);
             let found = match visibility {
                 0 => Evidence::Running(status),
                 1 => Evidence::Listening,
@@ -126,7 +127,7 @@ impl World {
             evidence.push((id, found));
         }
         let is_safe = may_serve.is_none() || check_recovery(survivor.summary(), &evidence).is_err();
-        self.facts.expect("recover.apart", is_safe, || {
+        self.checks.expect("recover.apart", is_safe, || {
             let peers = evidence.iter().map(|(id, found)| {
                 let state = match found {
                     Evidence::Down => "down",
@@ -148,11 +149,11 @@ impl World {
     /// Reads a member's durable data as recovery would, and checks that it matches the committed
     /// log up to the member's commit index. Returns `None` if the member was never initialized.
     fn read_survivor(&mut self, member: MemberId) -> Result<Option<Survivor>, Violation> {
-        let lease = self.lease_config();
+        let lease = self.setup.lease_config();
         let read = |last: Option<u64>| {
             let disk = self.machines[&member].disk.durable_copy();
             let is_included = |index| last.is_none_or(|last| index <= last);
-            Survivor::read(disk, self.wal_options(), lease, 1, |_, entry| {
+            Survivor::read(disk, self.setup.wal_options(), lease, 1, |_, entry| {
                 is_included(entry.index)
             })
         };
@@ -178,7 +179,7 @@ impl World {
             return Ok(Some(found));
         };
         let index = known.summary().last;
-        self.facts.expect("recover.kept", index >= committed, || {
+        self.checks.expect("recover.kept", index >= committed, || {
             format!(
                 "{} knew that index {} was committed, but recovery keeps its log only up to index \
                  {}",
@@ -187,86 +188,72 @@ impl World {
                 index.0
             )
         })?;
-        if index.0 >= self.options.members && index.0 <= self.ledger.last() {
+        if self.setup.is_bootstrapped_at(index.0) && index.0 <= self.checks.ledger.last() {
             let job = SharedJob::new(known.checkpoint());
             let (snapshot, _) =
                 stream_snapshot(&job).expect("no snapshot can replace the survivor's store");
-            self.check_snapshot_contents(member, index.0, snapshot)?;
+            self.checks
+                .check_snapshot_contents(member, index.0, snapshot)?;
         }
         Ok(Some(found))
     }
 
     /// Restores the survivor's data as a new single-member cluster, and checks that the cluster has
     /// new IDs and responds to a write.
-    fn check_recovered_cluster(
-        &mut self,
-        number: usize,
-        survivor: Survivor,
-    ) -> Result<(), Violation> {
+    fn check_recovered_cluster(&mut self, survivor: Survivor) -> Result<(), Violation> {
         let old = survivor.own().clone();
+        let number = self.fault.number;
         let token = format!("recovered-{number}");
         let id = member_id(&old.peer_urls, &token, None);
         let own = Metadata {
             member: id,
             cluster: cluster_id(&[id]),
         };
-        let is_known = self.machines.contains_key(&id) || own.cluster == self.cluster;
-        self.facts.expect("recover.apart", !is_known, || {
-            format!(
-                "the recovered cluster reuses an ID from the old cluster ({})",
-                show_ids(own)
-            )
+        let is_known = self.machines.contains_key(&id) || own.cluster == self.setup.cluster;
+        self.checks.expect("recover.apart", !is_known, || {
+            let ids = show_ids(own);
+            format!("the recovered cluster reuses an ID from the old cluster ({ids})")
         })?;
         let revision = survivor.summary().revision;
         let plan = RestorePlan {
             members: vec![MemberRecord { id, ..old }],
             own,
-            log: self.wal_options(),
+            log: self.setup.wal_options(),
             bumped: Some(Revision(revision.0 + REVISION_BUMP)),
         };
-        let stream = Stream::new(self.seed, Purpose::Disk, u64::MAX - number as u64);
+        let stream = Stream::new(self.setup.seed, Purpose::Disk, u64::MAX - number as u64);
         let disk = SimDisk::new(stream, DiskFaults::default());
-        let violation = |detail: String| Violation::new("recover.works", detail);
+        let violation = |detail: &str| Violation::new("recover.works", detail);
         let written = survivor.restore(disk.clone(), &plan, &mut NoopObserver);
-        written.map_err(|error| {
-            violation(format!(
-                "recovery cannot write the new data directory: {error}"
-            ))
-        })?;
-        let opened = replica::open(disk, self.wal_options());
+        if let Err(error) = written {
+            let detail = format!("recovery cannot write the new data directory: {error}");
+            return Err(violation(&detail));
+        }
+        let opened = replica::open(disk, self.setup.wal_options());
         let Ok(Opened::Ready(found)) = opened else {
-            return Err(violation(
-                "the recovered data directory cannot be opened".to_owned(),
-            ));
+            return Err(violation("the recovered data directory cannot be opened"));
         };
-        let lease = self.lease_config();
+        let lease = self.setup.lease_config();
         let (recovered, replica) = found
             .recover(lease)
-            .map_err(|error| violation(format!("the recovered member fails to start: {error}")))?;
+            .map_err(|error| violation(&format!("the recovered member fails to start: {error}")))?;
         let is_own = replica.metadata() == own;
-        self.facts.expect("recover.apart", is_own, || {
-            format!(
-                "the recovered member has the wrong IDs: {}, expected {}",
-                show_ids(replica.metadata()),
-                show_ids(own)
-            )
+        self.checks.expect("recover.apart", is_own, || {
+            let (found, expected) = (show_ids(replica.metadata()), show_ids(own));
+            format!("the recovered member has the wrong IDs: {found}, expected {expected}")
         })?;
         // Reuse any machine's configuration, with the new IDs.
-        let machine = *self
-            .machines
-            .keys()
-            .next()
-            .expect("the cluster has at least one machine");
+        let machine = self.machines.values().next();
+        let machine = machine.expect("the cluster has at least one machine");
         let config = Config {
-            member: id,
             cluster: own.cluster,
-            request_ids: RequestIds::new(id, 1, 0, 2),
-            ..self.node_config(machine, 1)
+            ..self.setup.node_config(id, machine, 1)
         };
         let node = Node::new(config, recovered, Time::default());
         let write_result = write_alone(node, replica);
+        let expected = revision.0 + REVISION_BUMP + 1;
         let works = match &write_result {
-            Some(Ok(next)) => *next == revision.0 + REVISION_BUMP + 1,
+            Some(Ok(next)) => *next == expected,
             // The old cluster's alarms and auth settings carry over, and may reject the write.
             Some(Err(rejection)) => matches!(
                 rejection,
@@ -274,12 +261,9 @@ impl World {
             ),
             None => false,
         };
-        self.facts.expect("recover.works", works, || {
+        self.checks.expect("recover.works", works, || {
             let outcome = match &write_result {
-                Some(Ok(next)) => format!(
-                    "returned revision {next}, expected revision {}",
-                    revision.0 + REVISION_BUMP + 1
-                ),
+                Some(Ok(next)) => format!("returned revision {next}, expected revision {expected}"),
                 Some(Err(error)) => format!("failed with {}", show::error(error)),
                 None => "did not complete within two minutes".to_owned(),
             };
@@ -297,10 +281,7 @@ fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i
             id: ticket.0,
             ..pb::RequestHeader::default()
         }),
-        put: Some(pb::PutRequest {
-            key: probe_key(),
-            ..pb::PutRequest::default()
-        }),
+        put: Some(put_key(probe_key(), "", 0)),
         ..pb::InternalRaftRequest::default()
     };
     let put = Bytes::from(put.encode_to_vec());
@@ -324,10 +305,7 @@ fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i
         for output in outputs.drain(..) {
             match output {
                 Output::Write(write) => work.push(Work::Append(write)),
-                Output::Reply {
-                    ticket: reply_ticket,
-                    result,
-                } if reply_ticket == ticket => {
+                Output::Reply { ticket: it, result } if it == ticket => {
                     return Some(result.map(|_| node.view().revision().0));
                 }
                 _ => {}
@@ -344,8 +322,6 @@ fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i
 }
 
 fn show_ids(ids: Metadata) -> String {
-    format!(
-        "member ID {:x} and cluster ID {:x}",
-        ids.member.0, ids.cluster.0
-    )
+    let (member, cluster) = (ids.member.0, ids.cluster.0);
+    format!("member ID {member:x} and cluster ID {cluster:x}")
 }

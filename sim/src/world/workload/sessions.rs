@@ -24,8 +24,11 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op;
 
-use super::clients::ClientResult;
-use super::workload::{Call, delete, equals, get_key, key, operation, propose, put, txn};
+use super::call::{
+    Call, delete_key, equals, get_key, get_range, grant_lease, key, operation, put, put_key,
+    revoke_lease, txn,
+};
+use super::client::ClientResult;
 use crate::check::lock::LockAcquisition;
 use crate::load::{SessionWork, Work};
 use crate::random::Stream;
@@ -33,7 +36,7 @@ use crate::random::Stream;
 const SECOND: u64 = 1_000_000_000;
 
 /// The state machine of a client that holds a lease.
-pub(super) struct Session {
+pub(crate) struct Session {
     number: u64,
     kind: SessionKind,
     work: SessionWork,
@@ -81,7 +84,7 @@ enum SessionState {
 impl Session {
     /// Creates the session for a lease, lock or election workload. Returns `None` for other
     /// workloads.
-    pub(super) fn new(number: u64, work: &Work) -> Option<Self> {
+    pub(crate) fn new(number: u64, work: &Work) -> Option<Self> {
         let (kind, work) = match work {
             Work::Lease(work) => (SessionKind::Lease, *work),
             Work::Lock(work) => (SessionKind::Lock, *work),
@@ -99,7 +102,7 @@ impl Session {
     }
 
     /// Returns the session's next request. The lease is renewed after a third of its TTL.
-    pub(super) fn next_call(&mut self, now_ns: u64, revision: i64, stream: &mut Stream) -> Call {
+    pub(crate) fn next_call(&mut self, now_ns: u64, revision: i64, stream: &mut Stream) -> Call {
         let Some(lease) = self.lease else {
             return self.grant(stream);
         };
@@ -135,17 +138,14 @@ impl Session {
                     Call::TimeToLive(lease.id)
                 }
             }
-            SessionState::Releasing => delete(pb::DeleteRangeRequest {
-                key: self.own_key(&lease),
-                ..pb::DeleteRangeRequest::default()
-            }),
+            SessionState::Releasing => delete_key(self.own_key(&lease)),
             SessionState::Abandoned { .. } => unreachable!("an abandoned session returns early"),
         }
     }
 
     /// Advances the state machine with an operation's result. Returns a claim for the lock checker
     /// if the result shows that the client holds the lock or leads the election.
-    pub(super) fn on_result(
+    pub(crate) fn on_result(
         &mut self,
         now_ns: u64,
         call: &Call,
@@ -295,8 +295,7 @@ impl Session {
         self.state = SessionState::Granting;
         self.lease_count += 1;
         let id = (self.number as i64 + 1) * 1_000_000 + self.lease_count;
-        let ttl = stream.between(1, self.work.ttl_max) as i64;
-        propose(|request| request.lease_grant = Some(pb::LeaseGrantRequest { ttl, id }))
+        grant_lease(id, stream.between(1, self.work.ttl_max) as i64)
     }
 
     /// Returns a put that attaches a key to the lease. Occasionally revokes or abandons the lease
@@ -310,26 +309,19 @@ impl Session {
                 return Call::TimeToLive(lease.id);
             }
             self.lose_lease();
-            let revoke = pb::LeaseRevokeRequest { id: lease.id };
-            return propose(|request| request.lease_revoke = Some(revoke));
+            return revoke_lease(lease.id);
         }
-        put(pb::PutRequest {
-            key: key(stream.below(6)),
-            value: Bytes::from(lease.id.to_string()),
-            lease: lease.id,
-            ..pb::PutRequest::default()
-        })
+        put(put_key(
+            key(stream.below(6)),
+            lease.id.to_string(),
+            lease.id,
+        ))
     }
 
     fn acquire(&mut self, lease: &Lease) -> Call {
         self.state = SessionState::Acquiring;
         let own = self.own_key(lease);
-        let put = pb::PutRequest {
-            key: own.clone(),
-            value: Bytes::from(self.number.to_string()),
-            lease: lease.id,
-            ..pb::PutRequest::default()
-        };
+        let put = put_key(own.clone(), self.number.to_string(), lease.id);
         let first = pb::RangeRequest {
             limit: 1,
             ..self.all_contenders(SortOrder::Ascend)
@@ -346,12 +338,11 @@ impl Session {
     /// leader.
     fn proclaim(&self, lease: &Lease, create_revision: i64, revision: i64) -> Call {
         let own = self.own_key(lease);
-        let put = pb::PutRequest {
-            key: own.clone(),
-            value: Bytes::from(format!("{} at {revision}", self.number)),
-            lease: lease.id,
-            ..pb::PutRequest::default()
-        };
+        let put = put_key(
+            own.clone(),
+            format!("{} at {revision}", self.number),
+            lease.id,
+        );
         txn(pb::TxnRequest {
             compare: vec![equals(own, TargetUnion::CreateRevision(create_revision))],
             success: vec![operation(Request::RequestPut(put))],
@@ -367,10 +358,7 @@ impl Session {
             return Call::TimeToLive(lease.id);
         }
         self.state = SessionState::Releasing;
-        delete(pb::DeleteRangeRequest {
-            key: self.own_key(lease),
-            ..pb::DeleteRangeRequest::default()
-        })
+        delete_key(self.own_key(lease))
     }
 
     fn prefix(&self) -> Bytes {
@@ -392,11 +380,9 @@ impl Session {
         let mut range_end = prefix.to_vec();
         *range_end.last_mut().expect("a prefix is not empty") += 1;
         pb::RangeRequest {
-            key: prefix,
-            range_end: range_end.into(),
             sort_order: order as i32,
             sort_target: SortTarget::Create as i32,
-            ..pb::RangeRequest::default()
+            ..get_range(prefix, range_end.into())
         }
     }
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use super::clients::Client;
-use super::workload::{Call, delete, key, operation, txn};
+use super::call::{Call, delete, get_range, key, operation, put_key, txn};
+use super::client::Client;
 use crate::load::BULK_KEYS;
 
 /// The maximum number of keys in one transaction, below etcd's limit of 128 operations.
@@ -13,15 +13,12 @@ const TXN_KEYS_MAX: u64 = 100;
 
 impl Client {
     /// Generates a write, delete or read that covers many keys.
-    pub(super) fn sample_bulk_call(&mut self) -> Call {
+    pub(crate) fn sample_bulk_call(&mut self) -> Call {
         let parent = key(self.stream.below(self.group.keys));
         let first = self.stream.below(BULK_KEYS);
         let count = self.stream.between(1, TXN_KEYS_MAX);
-        let range = pb::RangeRequest {
-            key: child_key(&parent, first),
-            range_end: child_key(&parent, first + 3 * count),
-            ..pb::RangeRequest::default()
-        };
+        let range_end = child_key(&parent, first + 3 * count);
+        let range = get_range(child_key(&parent, first), range_end);
         match self.stream.below(20) {
             0..=12 => txn(self.sample_bulk_put(&parent, first, count)),
             13 => delete(pb::DeleteRangeRequest {
@@ -33,12 +30,10 @@ impl Client {
             shape => {
                 let back = self.stream.below(60) as i64;
                 let everything = pb::RangeRequest {
-                    key: key(0),
-                    range_end: Bytes::from_static(b"\0"),
                     revision: (self.revision_seen - back).max(0),
                     count_only: shape == 16,
                     limit: if shape == 17 { 200 } else { 0 },
-                    ..pb::RangeRequest::default()
+                    ..get_range(key(0), Bytes::from_static(b"\0"))
                 };
                 Call::SerializableRead(everything)
             }
@@ -50,11 +45,7 @@ impl Client {
         let step = self.stream.between(1, 5);
         let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
         let value = Bytes::from(vec![b'0' + (self.operation % 10) as u8; length]);
-        let put = |number| pb::PutRequest {
-            key: child_key(parent, first + number * step),
-            value: value.clone(),
-            ..pb::PutRequest::default()
-        };
+        let put = |number| put_key(child_key(parent, first + number * step), value.clone(), 0);
         let puts = (0..count).map(put).map(Request::RequestPut);
         pb::TxnRequest {
             success: puts.map(operation).collect(),

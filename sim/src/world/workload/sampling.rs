@@ -1,156 +1,27 @@
 //! The workload generator: samples each simulated client's next operation.
 
-use std::fmt;
-
 use bytes::Bytes;
-use prost::Message as _;
-use quorate_core::boundary::MembersChange;
 use quorate_core::request::check_txn;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use super::clients::Client;
-use crate::check::show;
+use super::call::{
+    Call, compact, delete, delete_key, equals, get_key, grant_lease, key, operation, put, put_key,
+    revoke_lease, txn,
+};
+use super::client::Client;
 use crate::load::Work;
-use crate::record::summary::{self, Summary};
-
-/// An operation that a simulated client sends to a member.
-#[derive(Clone, Debug)]
-pub(super) enum Call {
-    /// A request that is proposed through the Raft log.
-    Propose(Box<pb::InternalRaftRequest>),
-    /// A linearizable read.
-    Read(pb::RangeRequest),
-    /// A read from the member's local store, which may be stale.
-    SerializableRead(pb::RangeRequest),
-    /// A read-only transaction.
-    ReadTxn(pb::TxnRequest),
-    /// Renews the lease with this ID.
-    Renew(i64),
-    /// Queries the remaining TTL of the lease with this ID.
-    TimeToLive(i64),
-    /// Lists all leases.
-    Leases,
-    /// Checks whether the user may access a lease, or list all leases if the ID is `None`. The flag
-    /// is `true` for a renewal and `false` for a read.
-    Permit(Option<i64>, bool),
-    /// Forces an immediate checkpoint.
-    Checkpoint,
-    /// Downloads a snapshot of all data.
-    Backup,
-    /// Transfers leadership to another member.
-    Transfer,
-    /// Adds, promotes, updates or removes a member.
-    ChangeMembers(MembersChange),
-}
-
-impl Call {
-    /// Encodes the operation as bytes for the trace hash. For a proposal, these bytes are the
-    /// protobuf request without its header.
-    pub(super) fn digest(&self) -> Vec<u8> {
-        match self {
-            Self::Propose(request) => request.encode_to_vec(),
-            Self::Read(range) | Self::SerializableRead(range) => range.encode_to_vec(),
-            Self::ReadTxn(txn) => txn.encode_to_vec(),
-            Self::Renew(id) | Self::TimeToLive(id) => id.to_be_bytes().to_vec(),
-            Self::Leases | Self::Checkpoint | Self::Backup | Self::Transfer => Vec::new(),
-            Self::Permit(..) => format!("{self:?}").into_bytes(),
-            Self::ChangeMembers(change) => format!("{change:?}").into_bytes(),
-        }
-    }
-}
-
-impl Call {
-    /// Returns a short description of the operation for reports.
-    pub(super) fn describe(&self) -> Summary {
-        let text = match self {
-            Self::Propose(request) => return summary::proposal(request),
-            Self::Read(range) => return summary::range(range),
-            Self::SerializableRead(range) => {
-                let description = summary::range(range);
-                return Summary {
-                    text: format!("{} (serializable)", description.text),
-                    ..description
-                };
-            }
-            Self::ReadTxn(txn) => return summary::txn(txn),
-            Self::Renew(lease) => format!("renew lease {lease}"),
-            Self::TimeToLive(lease) => format!("get the TTL of lease {lease}"),
-            Self::Leases => "list leases".to_owned(),
-            Self::Permit(lease, writes) => {
-                let action = if *writes { "renew" } else { "inspect" };
-                format!(
-                    "check permission to {action} {}",
-                    lease.map_or("all leases".to_owned(), |it| format!("lease {it}"))
-                )
-            }
-            Self::Checkpoint => "write a checkpoint".to_owned(),
-            Self::Backup => "take a backup".to_owned(),
-            Self::Transfer => "transfer leadership".to_owned(),
-            Self::ChangeMembers(change) => match change {
-                MembersChange::Add(new) if new.is_learner => {
-                    format!("add learner {}", show::member(new.id))
-                }
-                MembersChange::Add(new) => format!("add voter {}", show::member(new.id)),
-                MembersChange::Promote(id) => format!("promote learner {}", show::member(*id)),
-                MembersChange::Remove(id) => format!("remove {}", show::member(*id)),
-                MembersChange::UpdateUrls { member, peer_urls } => format!(
-                    "set the peer URLs of {} to {}",
-                    show::member(*member),
-                    show::list(peer_urls)
-                ),
-            },
-        };
-        Summary {
-            text,
-            keys: Vec::new(),
-        }
-    }
-}
-
-impl fmt::Display for Call {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.describe().text)
-    }
-}
 
 /// The size of each client's range of lease IDs.
-pub(super) const LEASES_PER_CLIENT: u64 = 100_000;
-/// The prefix of the shared workload keys. One letter follows it.
-const KEY_PREFIX: &str = "key-";
+pub(crate) const LEASES_PER_CLIENT: u64 = 100_000;
 /// The prefix of the register keys. It sorts before the other workload keys, so open-ended range
 /// deletes never remove a register.
-pub(super) const REGISTER_PREFIX: &str = "cell-";
-
-/// Returns the shared workload key with this number: `key-a` for 0, `key-b` for 1, and so on.
-pub(super) fn key(number: u64) -> Bytes {
-    let letter = char::from(b'a' + u8::try_from(number).expect("the key number fits in a byte"));
-    Bytes::from(format!("{KEY_PREFIX}{letter}"))
-}
+const REGISTER_PREFIX: &str = "cell-";
 
 /// Returns the key of the register with this number.
 fn register(number: u64) -> Bytes {
     Bytes::from(format!("{REGISTER_PREFIX}{number}"))
-}
-
-/// Builds a proposal. `fill` sets the one request field that it uses.
-pub(super) fn propose(fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Call {
-    let mut request = pb::InternalRaftRequest::default();
-    fill(&mut request);
-    Call::Propose(Box::new(request))
-}
-
-pub(super) fn put(put: pb::PutRequest) -> Call {
-    propose(|request| request.put = Some(put))
-}
-
-pub(super) fn delete(delete: pb::DeleteRangeRequest) -> Call {
-    propose(|request| request.delete_range = Some(delete))
-}
-
-pub(super) fn txn(txn: pb::TxnRequest) -> Call {
-    propose(|request| request.txn = Some(txn))
 }
 
 fn read(range: pb::RangeRequest, is_local: bool) -> Call {
@@ -161,54 +32,9 @@ fn read(range: pb::RangeRequest, is_local: bool) -> Call {
     }
 }
 
-/// Returns a request that reads one key at the current revision.
-pub(super) fn get_key(key: Bytes) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key,
-        ..pb::RangeRequest::default()
-    }
-}
-
-/// Returns a transaction comparison that tests one field of `key` for equality.
-pub(super) fn equals(key: Bytes, operand: TargetUnion) -> pb::Compare {
-    let target = match operand {
-        TargetUnion::Version(_) => CompareTarget::Version,
-        TargetUnion::CreateRevision(_) => CompareTarget::Create,
-        TargetUnion::ModRevision(_) => CompareTarget::Mod,
-        TargetUnion::Value(_) => CompareTarget::Value,
-        TargetUnion::Lease(_) => CompareTarget::Lease,
-    };
-    pb::Compare {
-        result: CompareResult::Equal as i32,
-        target: target as i32,
-        key,
-        target_union: Some(operand),
-        ..pb::Compare::default()
-    }
-}
-
-/// Returns the key that liveness probes write to.
-pub(super) fn probe_key() -> Bytes {
-    Bytes::from_static(b"probe")
-}
-
-/// Returns a grant request for a probe lease, which gets the cluster's minimum TTL.
-pub(super) fn probe_grant(id: i64) -> Call {
-    propose(|request| request.lease_grant = Some(pb::LeaseGrantRequest { ttl: 1, id }))
-}
-
-/// Returns a liveness probe that writes `number` to the probe key.
-pub(super) fn probe_put(number: u64) -> Call {
-    put(pb::PutRequest {
-        key: probe_key(),
-        value: Bytes::from(number.to_string()),
-        ..pb::PutRequest::default()
-    })
-}
-
 impl Client {
     /// Generates the client's next operation, according to its workload.
-    pub(super) fn next_call(&mut self, now_ns: u64) -> Call {
+    pub(crate) fn next_call(&mut self, now_ns: u64) -> Call {
         if let Some(session) = &mut self.session {
             return session.next_call(now_ns, self.revision_seen, &mut self.stream);
         }
@@ -278,11 +104,7 @@ impl Client {
     fn sample_register_call(&mut self) -> Call {
         let key = register(self.stream.below(self.group.keys));
         let value = Bytes::from(format!("{}.{}", self.number, self.operation));
-        let request = pb::PutRequest {
-            key: key.clone(),
-            value,
-            ..pb::PutRequest::default()
-        };
+        let request = put_key(key.clone(), value, 0);
         match self.stream.below(100) {
             0..=29 => put(request),
             30..=59 => Call::Read(get_key(key)),
@@ -294,20 +116,13 @@ impl Client {
                 })
             }
             65..=89 => txn(self.compare_and_swap(request)),
-            _ => delete(pb::DeleteRangeRequest {
-                key,
-                ..pb::DeleteRangeRequest::default()
-            }),
+            _ => delete_key(key),
         }
     }
 
     fn sample_compaction(&mut self, behind_max: u64) -> Call {
         let revision = self.revision_seen - self.stream.below(behind_max.max(1)) as i64 + 1;
-        let compaction = pb::CompactionRequest {
-            revision: revision.max(1),
-            physical: self.stream.chance(300_000),
-        };
-        propose(|request| request.compaction = Some(compaction))
+        compact(revision.max(1), self.stream.chance(300_000))
     }
 
     fn sample_lease_call(&mut self, ttl_max: u64) -> Call {
@@ -317,12 +132,9 @@ impl Client {
                 let first = (self.number + 1) * LEASES_PER_CLIENT;
                 let id = first as i64 + self.leases.len() as i64 + 1;
                 self.leases.push(id);
-                let ttl = self.stream.between(1, ttl_max) as i64;
-                propose(|request| request.lease_grant = Some(pb::LeaseGrantRequest { ttl, id }))
+                grant_lease(id, self.stream.between(1, ttl_max) as i64)
             }
-            (4, Some(id)) => {
-                propose(|request| request.lease_revoke = Some(pb::LeaseRevokeRequest { id }))
-            }
+            (4, Some(id)) => revoke_lease(id),
             (5..=7, Some(id)) => Call::Renew(id),
             (8, Some(id)) => Call::TimeToLive(id),
             (_, Some(_)) => Call::Leases,
@@ -333,22 +145,21 @@ impl Client {
         key(self.stream.below(self.group.keys))
     }
 
-    pub(super) fn sample_put(&mut self) -> pb::PutRequest {
+    pub(crate) fn sample_put(&mut self) -> pb::PutRequest {
         let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
         let tag = format!("{}.{}", self.number, self.operation);
-        let value: Vec<u8> = tag.bytes().cycle().take(length).collect();
+        let mut value: Vec<u8> = tag.bytes().cycle().take(length).collect();
         let lease = match self.leases.last() {
             Some(&lease) if self.stream.chance(300_000) => lease,
             _ => 0,
         };
         let ignores_value = self.stream.chance(30_000);
+        if ignores_value {
+            value.clear();
+        }
         pb::PutRequest {
             key: self.sample_key(),
-            value: if ignores_value {
-                Bytes::new()
-            } else {
-                value.into()
-            },
+            value: value.into(),
             lease,
             prev_kv: self.stream.chance(200_000),
             ignore_value: ignores_value,
@@ -356,7 +167,7 @@ impl Client {
         }
     }
 
-    pub(super) fn sample_delete(&mut self) -> pb::DeleteRangeRequest {
+    pub(crate) fn sample_delete(&mut self) -> pb::DeleteRangeRequest {
         let (key, range_end) = self.sample_key_range();
         pb::DeleteRangeRequest {
             key,
@@ -367,7 +178,7 @@ impl Client {
 
     /// Samples a (key, range end) pair that covers one key, a few keys, or all keys from a start
     /// key on.
-    pub(super) fn sample_key_range(&mut self) -> (Bytes, Bytes) {
+    pub(crate) fn sample_key_range(&mut self) -> (Bytes, Bytes) {
         let first = self.stream.below(self.group.keys);
         let end = match self.stream.below(10) {
             0..=6 => Bytes::new(),
@@ -377,23 +188,17 @@ impl Client {
         (key(first), end)
     }
 
-    pub(super) fn sample_range(&mut self) -> pb::RangeRequest {
+    pub(crate) fn sample_range(&mut self) -> pb::RangeRequest {
         let (key, range_end) = self.sample_key_range();
         let is_old = self.stream.chance(250_000);
-        let back = self.stream.below(20) as i64 - 2;
+        let revision = self.revision_seen - (self.stream.below(20) as i64 - 2);
+        let has_limit = self.stream.chance(200_000);
+        let limit = has_limit.then(|| self.stream.between(1, 4) as i64);
         pb::RangeRequest {
             key,
             range_end,
-            limit: if self.stream.chance(200_000) {
-                self.stream.between(1, 4) as i64
-            } else {
-                0
-            },
-            revision: if is_old {
-                (self.revision_seen - back).max(0)
-            } else {
-                0
-            },
+            limit: limit.unwrap_or(0),
+            revision: if is_old { revision.max(0) } else { 0 },
             keys_only: self.stream.chance(100_000),
             count_only: self.stream.chance(100_000),
             ..pb::RangeRequest::default()
@@ -468,7 +273,7 @@ impl Client {
     }
 
     /// Generates a random, possibly nested transaction that is valid and contains a write.
-    pub(super) fn sample_txn(&mut self) -> pb::TxnRequest {
+    pub(crate) fn sample_txn(&mut self) -> pb::TxnRequest {
         loop {
             let txn = self.sample_any_txn(2);
             if check_txn(&txn, 128).is_ok() && !quorate_core::request::is_read_only(&txn) {
@@ -503,18 +308,12 @@ impl Client {
     fn sample_compare(&mut self) -> pb::Compare {
         let (key, range_end) = self.sample_key_range();
         let seen = self.mod_revisions.get(&key).copied().unwrap_or(0);
-        let (target, operand) = match self.stream.below(5) {
-            0 => (
-                CompareTarget::Version,
-                TargetUnion::Version(self.stream.below(4) as i64),
-            ),
-            1 => (CompareTarget::Create, TargetUnion::CreateRevision(seen)),
-            2 => (CompareTarget::Mod, TargetUnion::ModRevision(seen)),
-            3 => (
-                CompareTarget::Value,
-                TargetUnion::Value(Bytes::from_static(b"1")),
-            ),
-            _ => (CompareTarget::Lease, TargetUnion::Lease(0)),
+        let operand = match self.stream.below(5) {
+            0 => TargetUnion::Version(self.stream.below(4) as i64),
+            1 => TargetUnion::CreateRevision(seen),
+            2 => TargetUnion::ModRevision(seen),
+            3 => TargetUnion::Value(Bytes::from_static(b"1")),
+            _ => TargetUnion::Lease(0),
         };
         let results = [
             CompareResult::Equal,
@@ -524,16 +323,8 @@ impl Client {
         ];
         pb::Compare {
             result: *self.stream.pick(&results) as i32,
-            target: target as i32,
-            key,
-            target_union: Some(operand),
             range_end,
+            ..equals(key, operand)
         }
-    }
-}
-
-pub(super) fn operation(request: Request) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
     }
 }

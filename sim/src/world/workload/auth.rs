@@ -1,25 +1,18 @@
-//! The auth workload and its checks: clients manage users and roles, enable and disable auth, and
-//! send permitted and forbidden requests.
+//! The auth workload: clients manage users and roles, enable and disable auth, and send
+//! permitted and forbidden requests.
 //!
 //! The first three operations of each auth client create the root user and enable auth. All other
 //! clients then act as root.
 
-use bytes::Bytes;
-use quorate_core::auth::Identity;
-use quorate_core::boundary::Response;
-use quorate_core::error::RequestError;
-use quorate_core::types::MemberId;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;
 
-use super::World;
-use super::clients::Client;
-use super::workload::{Call, LEASES_PER_CLIENT, propose};
-use crate::check::{Violation, auth};
+use super::call::{Call, delete, propose, put, txn};
+use super::client::Client;
+use super::sampling::LEASES_PER_CLIENT;
 use crate::load::Work;
-use crate::model::{Auth, AuthCaller};
 
-const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The users that clients act as. The empty name is an anonymous caller.
 const USERS: [&str; 3] = ["ann", "bob", ""];
 const ROLES: [&str; 3] = ["one", "two", "three"];
@@ -31,18 +24,13 @@ const PASSWORD_HASHES: [&str; 5] = [PASSWORD_HASH, "bmV3", "b2xk\r\nZXI=", "", "
 
 impl Client {
     /// Generates an auth client's next operation and chooses the user that sends it.
-    pub(super) fn sample_auth_call(&mut self) -> Call {
-        let setup = match self.operation {
-            1 => Some(add_user(ROOT)),
-            2 => Some(grant_role(ROOT, ROOT)),
-            3 => Some(propose(|it| {
-                it.auth_enable = Some(pb::AuthEnableRequest {})
-            })),
-            _ => None,
-        };
+    pub(crate) fn sample_auth_call(&mut self) -> Call {
         self.user = ROOT;
-        if let Some(call) = setup {
-            return call;
+        match self.operation {
+            1 => return add_user(ROOT),
+            2 => return grant_role(ROOT, ROOT),
+            3 => return propose(|it| it.auth_enable = Some(pb::AuthEnableRequest {})),
+            _ => {}
         }
         if !self.stream.chance(400_000) {
             self.user = *self.stream.pick(&USERS);
@@ -55,9 +43,9 @@ impl Client {
             0..=3 => self.sample_admin_call(),
             4 => Call::SerializableRead(self.sample_range()),
             5 => Call::Read(self.sample_range()),
-            6 => super::workload::delete(self.sample_delete()),
-            7 => super::workload::txn(self.sample_txn()),
-            _ => super::workload::put(self.sample_put()),
+            6 => delete(self.sample_delete()),
+            7 => txn(self.sample_txn()),
+            _ => put(self.sample_put()),
         }
     }
 
@@ -74,17 +62,13 @@ impl Client {
     fn sample_admin_call(&mut self) -> Call {
         let stream = &mut self.stream;
         let user = *stream.pick(&["ann", "bob", "bob", ROOT]);
-        let role = (*stream.pick(&ROLES)).to_owned();
+        let (name, role) = (user.to_owned(), (*stream.pick(&ROLES)).to_owned());
         match stream.below(16) {
             0 | 1 => add_user(user),
-            2 => propose(|it| {
-                let name = user.to_owned();
-                it.auth_user_delete = Some(pb::AuthUserDeleteRequest { name });
-            }),
+            2 => propose(|it| it.auth_user_delete = Some(pb::AuthUserDeleteRequest { name })),
             3..=5 => grant_role(user, &role),
             6 => propose(|it| {
-                let name = user.to_owned();
-                it.auth_user_revoke_role = Some(pb::AuthUserRevokeRoleRequest { name, role });
+                it.auth_user_revoke_role = Some(pb::AuthUserRevokeRoleRequest { name, role })
             }),
             7 => propose(|it| it.auth_role_add = Some(pb::AuthRoleAddRequest { name: role })),
             8 => propose(|it| it.auth_role_delete = Some(pb::AuthRoleDeleteRequest { role })),
@@ -98,10 +82,7 @@ impl Client {
                 };
                 propose(|it| it.auth_role_revoke_permission = Some(revoke))
             }
-            13 => propose(|it| {
-                let name = user.to_owned();
-                it.auth_user_get = Some(pb::AuthUserGetRequest { name });
-            }),
+            13 => propose(|it| it.auth_user_get = Some(pb::AuthUserGetRequest { name })),
             14 => propose(|it| it.auth_enable = Some(pb::AuthEnableRequest {})),
             _ if self.stream.chance(300_000) => {
                 propose(|it| it.auth_disable = Some(pb::AuthDisableRequest {}))
@@ -184,116 +165,4 @@ fn add_user(name: &str) -> Call {
 fn grant_role(user: &str, role: &str) -> Call {
     let (user, role) = (user.to_owned(), role.to_owned());
     propose(|it| it.auth_user_grant_role = Some(pb::AuthUserGrantRoleRequest { user, role }))
-}
-
-/// Returns whether `request` belongs to the Auth API.
-pub(super) fn is_auth_request(request: &pb::InternalRaftRequest) -> bool {
-    Auth::is_auth_request(request)
-}
-
-impl World {
-    /// Returns the identity that `member` assigns to the client's request, based on its current
-    /// auth state.
-    pub(super) fn identity(&self, member: MemberId, client: usize) -> Identity {
-        if !self.options.load.has_auth() {
-            return Identity::default();
-        }
-        let process = self.machines[&member].process.as_ref();
-        let rules = process.expect("the member is running").node.auth().rules();
-        let client = self.clients.get(client);
-        let with_user = client.filter(|it| it.group.work.has_users());
-        let user = with_user.map_or(ROOT, |client| client.user);
-        if !rules.is_enabled() || user.is_empty() {
-            return Identity::default();
-        }
-        Identity {
-            user: user.to_owned(),
-            revision: rules.revision(),
-        }
-    }
-
-    /// Returns the member's decision on whether `identity` may read the range, after checking it
-    /// against the reference model.
-    pub(super) fn check_read_permission(
-        &mut self,
-        member: MemberId,
-        identity: &Identity,
-        request: &pb::RangeRequest,
-    ) -> Result<Result<(), RequestError>, Violation> {
-        if !self.options.load.has_auth() {
-            return Ok(Ok(()));
-        }
-        let process = self.machines[&member].process.as_ref();
-        let node = &process.expect("the member is running").node;
-        let rules = node.auth().rules();
-        let expected = self.ledger.model().auth_at(node.applied().0);
-        let range = (&request.key[..], &request.range_end[..]);
-        let decided =
-            auth::check_read(&mut self.facts, member, (&rules, expected), identity, range)?;
-        if let Err(error) = &decided {
-            self.cover_auth_error(error);
-        }
-        Ok(decided)
-    }
-
-    /// Checks a member's lease permission decision against the reference model. The check is
-    /// skipped unless the member had applied the whole committed log before this step, because the
-    /// lease's keys at decision time are otherwise unknown.
-    pub(super) fn check_lease_permission(
-        &mut self,
-        member: MemberId,
-        identity: &Identity,
-        (lease, writes): (Option<i64>, bool),
-        result: &Result<Response, RequestError>,
-    ) -> Result<(), Violation> {
-        let process = self.machines[&member].process.as_ref();
-        if process.expect("the member is running").applied_before != self.ledger.last() {
-            return Ok(());
-        }
-        let caller = AuthCaller {
-            user: &identity.user,
-            revision: identity.revision,
-        };
-        let expected = self.ledger.model().permits_lease(caller, lease, writes);
-        let decided = result.as_ref().map(|_| ()).map_err(Clone::clone);
-        auth::check_permit(
-            &mut self.facts,
-            member,
-            (&decided, &expected),
-            identity,
-            lease,
-        )
-    }
-
-    /// Checks a member's auth state against the reference model, including each user's read
-    /// permission for a sample of keys and ranges.
-    pub(super) fn audit_auth(&mut self, member: MemberId) -> Result<(), Violation> {
-        if !self.options.load.has_auth() {
-            return Ok(());
-        }
-        let process = self.machines[&member].process.as_ref();
-        let node = &process.expect("the member is running").node;
-        let rules = node.auth().rules();
-        let expected = self.ledger.model().auth_at(node.applied().0);
-        let facts = &mut self.facts;
-        auth::check_rules(facts, member, &rules, expected)?;
-        for user in [ROOT, "ann", "bob"] {
-            let identity = Identity {
-                user: user.to_owned(),
-                revision: expected.revision,
-            };
-            for number in 0..4 {
-                let (key, end) = (
-                    super::workload::key(number),
-                    super::workload::key(number + 3),
-                );
-                for end in [Bytes::new(), end] {
-                    let range = (&key[..], &end[..]);
-                    auth::check_read(facts, member, (&rules, expected), &identity, range)?
-                        .unwrap_or_default();
-                }
-            }
-        }
-        Ok(())
-    }
 }

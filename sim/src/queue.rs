@@ -7,7 +7,7 @@ use std::collections::BinaryHeap;
 
 /// A priority queue of timed events.
 #[derive(Debug)]
-pub(super) struct EventQueue<E> {
+pub(crate) struct EventQueue<E> {
     /// A min-heap of (time, sequence number, slot index).
     heap: BinaryHeap<Reverse<(u64, u64, u32)>>,
     /// The slab of events. `free` lists the empty slots.
@@ -30,7 +30,7 @@ impl<E> Default for EventQueue<E> {
 
 impl<E> EventQueue<E> {
     /// Schedules `event` at time `at_ns`.
-    pub(super) fn push(&mut self, at_ns: u64, event: E) {
+    pub(crate) fn push(&mut self, at_ns: u64, event: E) {
         self.sequence += 1;
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -41,13 +41,18 @@ impl<E> EventQueue<E> {
     }
 
     /// Returns the earliest event without removing it.
-    pub(super) fn peek(&self) -> Option<&E> {
+    pub(crate) fn peek(&self) -> Option<&E> {
         let Reverse((_, _, slot)) = self.heap.peek()?;
         self.slots[*slot as usize].as_ref()
     }
 
+    /// Returns the time of the earliest event.
+    pub(crate) fn next_ns(&self) -> Option<u64> {
+        self.heap.peek().map(|Reverse((at_ns, ..))| *at_ns)
+    }
+
     /// Removes the earliest event and returns it with its time.
-    pub(super) fn pop(&mut self) -> Option<(u64, E)> {
+    pub(crate) fn pop(&mut self) -> Option<(u64, E)> {
         let Reverse((at_ns, _, slot)) = self.heap.pop()?;
         let event = self.slots[slot as usize].take();
         self.free.push(slot);

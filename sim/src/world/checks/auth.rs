@@ -1,0 +1,92 @@
+//! Checks of members' auth state and permission decisions against the reference model.
+
+use bytes::Bytes;
+use quorate_core::auth::Identity;
+
+use super::Checkers;
+use crate::check::{Violation, auth};
+use crate::model::AuthCaller;
+use crate::world::machine::Process;
+use crate::world::workload::auth::ROOT;
+use crate::world::workload::call::{Call, Reply, key};
+
+impl Checkers {
+    /// Returns the member's decision on whether `identity` may read every range in `call`, after
+    /// checking it against the reference model.
+    pub(crate) fn may_read(
+        &mut self,
+        process: &Process,
+        identity: &Identity,
+        call: &Call,
+    ) -> Result<bool, Violation> {
+        if !self.setup.options.load.has_auth() {
+            return Ok(true);
+        }
+        let (member, node) = (process.member, &process.node);
+        let rules = node.auth().rules();
+        let expected = self.ledger.model().auth_at(node.applied().0);
+        for request in call.ranges() {
+            let range = (&request.key[..], &request.range_end[..]);
+            let decided =
+                auth::check_read(&mut self.facts, member, (&rules, expected), identity, range)?;
+            if let Err(error) = &decided {
+                self.coverage.on_auth_error(error);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Checks a member's lease permission decision against the reference model. The check is
+    /// skipped unless the member had applied the whole committed log before this step, because the
+    /// lease's keys at decision time are otherwise unknown.
+    pub(crate) fn check_lease_permission(
+        &mut self,
+        process: &Process,
+        identity: &Identity,
+        (lease, writes): (Option<i64>, bool),
+        result: &Reply,
+    ) -> Result<(), Violation> {
+        let member = process.member;
+        if process.applied_before != self.ledger.last() {
+            return Ok(());
+        }
+        let caller = AuthCaller {
+            user: &identity.user,
+            revision: identity.revision,
+        };
+        let expected = self.ledger.model().permits_lease(caller, lease, writes);
+        let decided = result.as_ref().map(|_| ()).map_err(Clone::clone);
+        let decisions = (&decided, &expected);
+        auth::check_permit(&mut self.facts, member, decisions, identity, lease)
+    }
+
+    /// Checks a member's auth state against the reference model, including each user's read
+    /// permission for a sample of keys and ranges.
+    pub(crate) fn audit_auth(&mut self, process: &Process) -> Result<(), Violation> {
+        let member = process.member;
+        if !self.setup.options.load.has_auth() {
+            return Ok(());
+        }
+        let node = &process.node;
+        let rules = node.auth().rules();
+        let expected = self.ledger.model().auth_at(node.applied().0);
+        let facts = &mut self.facts;
+        auth::check_rules(facts, member, &rules, expected)?;
+        for user in [ROOT, "ann", "bob"] {
+            let identity = Identity {
+                user: user.to_owned(),
+                revision: expected.revision,
+            };
+            for number in 0..4 {
+                let (key, end) = (key(number), key(number + 3));
+                for end in [Bytes::new(), end] {
+                    let range = (&key[..], &end[..]);
+                    auth::check_read(facts, member, (&rules, expected), &identity, range)?
+                        .unwrap_or_default();
+                }
+            }
+        }
+        Ok(())
+    }
+}

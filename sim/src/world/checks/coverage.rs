@@ -1,0 +1,146 @@
+//! Counts faults and the coverage points that `crate::points` names.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::BuildHasherDefault;
+
+use quorate_core::boundary::Response;
+use quorate_core::error::RequestError;
+use quorate_core::types::MemberId;
+use quorate_proto::raftpb::{Message, MessageType};
+
+use crate::load::WatchStart;
+use crate::names::NameHasher;
+use crate::network::Network;
+use crate::world::machine::Machines;
+use crate::world::workload::call::Call;
+
+/// The counters of a run, and the earlier observations that are needed to detect transitions such
+/// as a leader change.
+#[derive(Debug, Default)]
+pub(crate) struct Coverage {
+    /// No behavior depends on this map's iteration order.
+    counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
+    /// The number of membership changes observed so far.
+    membership_changes: usize,
+    /// The most recently elected leader.
+    leader: Option<MemberId>,
+    /// The highest committed index that has been examined.
+    committed: u64,
+    /// The client that last acquired a lock, and the Raft term at that time.
+    lock: Option<(u64, u64)>,
+}
+
+impl Coverage {
+    pub(crate) fn count(&mut self, kind: &'static str) {
+        *self.counts.entry(kind).or_default() += 1;
+    }
+
+    /// Counts `kind` at most once per run.
+    pub(crate) fn mark(&mut self, kind: &'static str) {
+        self.counts.insert(kind, 1);
+    }
+
+    pub(crate) fn into_counts(self) -> BTreeMap<&'static str, u64> {
+        self.counts.into_iter().collect()
+    }
+
+    /// Adds the network and disk fault counters.
+    pub(crate) fn add_fault_counts(&mut self, network: &Network, machines: &Machines) {
+        let disks = machines.values().flat_map(|it| it.disk.counts().kinds());
+        for (kind, count) in network.counts().kinds().into_iter().chain(disks) {
+            *self.counts.entry(kind).or_default() += count;
+        }
+    }
+
+    /// Returns whether the number of membership changes has grown since the last call.
+    pub(crate) fn is_new_membership(&mut self, changes: usize) -> bool {
+        std::mem::replace(&mut self.membership_changes, changes) != changes
+    }
+
+    /// Returns the committed indexes up to `last` that no earlier call has returned.
+    pub(crate) fn newly_committed(&mut self, last: u64) -> std::ops::RangeInclusive<u64> {
+        std::mem::replace(&mut self.committed, last) + 1..=last
+    }
+
+    /// Counts a leader change. `leaders` is the number of members that now act as leader.
+    pub(crate) fn on_new_leader(&mut self, member: MemberId, leaders: usize) {
+        if self.leader.replace(member).is_some_and(|it| it != member) {
+            self.count("leader changed");
+        }
+        if leaders > 1 {
+            self.count("two leaders at once");
+        }
+    }
+
+    /// Counts a lock or election that passes to another client in a later Raft term.
+    pub(crate) fn on_lock_acquired(&mut self, client: u64, term: u64) {
+        let before = self.lock.replace((client, term));
+        if before.is_some_and(|(holder, since)| holder != client && since < term) {
+            self.count("lock handed over");
+        }
+    }
+
+    /// Counts rejected votes, pre-votes and appends.
+    pub(crate) fn on_message(&mut self, message: &Message) {
+        let kind = match message.kind() {
+            Ok(MessageType::MsgVoteResp) => "vote refused",
+            Ok(MessageType::MsgPreVoteResp) => "pre-vote refused",
+            Ok(MessageType::MsgAppResp) => "append refused",
+            _ => return,
+        };
+        if message.reject {
+            self.count(kind);
+        }
+    }
+
+    /// Counts a successful response by its type.
+    pub(crate) fn on_response(&mut self, response: &Response) {
+        match response {
+            Response::Txn(response) if response.succeeded => self.count("txn succeeded"),
+            Response::Txn(_) => self.count("txn failed"),
+            Response::LeaseGrant(_) => self.count("lease granted"),
+            Response::LeaseRenewed { ttl: 0 } => self.count("lease not renewed"),
+            Response::LeaseRenewed { .. } => self.count("lease renewed"),
+            Response::AuthChanged(_) => self.count("users or roles changed"),
+            _ => {}
+        }
+    }
+
+    /// Counts a failed request by its error.
+    pub(crate) fn on_error(&mut self, call: &Call, error: &RequestError) {
+        self.count("request refused");
+        self.on_auth_error(error);
+        let is_txn = matches!(call, Call::Propose(request) if request.txn.is_some());
+        if is_txn && *error == RequestError::Compacted {
+            self.count("txn refused: compacted");
+        }
+    }
+
+    /// Counts a request that failed authentication or authorization.
+    pub(crate) fn on_auth_error(&mut self, error: &RequestError) {
+        match error {
+            RequestError::PermissionDenied => self.count("user denied"),
+            RequestError::UserEmpty => self.count("nobody denied"),
+            RequestError::AuthOldRevision => {
+                self.count("credentials of an earlier revision refused")
+            }
+            _ => {}
+        }
+    }
+
+    /// Counts a new watch by its start position. `start` is `None` for a resumed watch, and
+    /// `revision` is the member's current revision.
+    pub(crate) fn on_watch(&mut self, start: Option<WatchStart>, next: i64, revision: i64) {
+        let kind = match start {
+            None => "watch resumed",
+            Some(WatchStart::Now) => return,
+            Some(WatchStart::Future { .. }) => "watch from the future",
+            Some(WatchStart::Compacted) => "watch from below the compact revision",
+            Some(WatchStart::Beginning | WatchStart::Past { .. }) if next <= revision => {
+                "watch from the past"
+            }
+            Some(_) => return,
+        };
+        self.count(kind);
+    }
+}

@@ -1,0 +1,311 @@
+//! Connects the simulation to the checkers in `crate::check`.
+//!
+//! [`Checkers`] owns the reference model and all checker state. It can read the machines, but never
+//! changes them and never schedules an event.
+
+mod auth;
+mod coverage;
+mod detection;
+mod durable;
+mod quota;
+mod reads;
+mod responses;
+mod steps;
+
+use std::collections::BTreeSet;
+
+use quorate_core::corruption::{Finding, MemberHash, PeerHash};
+use quorate_core::lease;
+use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb as pb;
+
+use super::machine::{Machine, Machines};
+use super::recorder::Recorder;
+use super::setup::Setup;
+use super::workload::call::Call;
+use super::workload::client::ClientResult;
+use crate::check::corruption::Corruption;
+use crate::check::history::{self, Recorder as HistoryRecorder, TamperVerdict};
+use crate::check::lease::Leases;
+use crate::check::ledger::Ledger;
+use crate::check::lock::{LockAcquisition, Locks};
+use crate::check::purging::CheckpointIndexes;
+use crate::check::raft::Raft;
+use crate::check::snapshot::CheckpointChecker;
+use crate::check::state::Hashes;
+use crate::check::{Facts, Violation, show};
+use crate::initial_members::name;
+use crate::model::Model;
+use crate::random::{Purpose, Stream};
+use crate::record;
+use crate::trace::line;
+use coverage::Coverage;
+
+/// The reference model and the checkers of a run.
+pub(crate) struct Checkers {
+    /// A copy of the settings with which the run started.
+    setup: Setup,
+    pub(crate) facts: Facts,
+    pub(crate) coverage: Coverage,
+    pub(crate) raft: Raft,
+    pub(crate) ledger: Ledger,
+    pub(crate) checkpoints: CheckpointIndexes,
+    pub(crate) corruption: Corruption,
+    pub(crate) leases: Leases,
+    pub(crate) history: HistoryRecorder,
+    /// Whether requests skip the server's quota check, as the probes of the CORRUPT alarm do.
+    pub(crate) is_quota_bypassed: bool,
+    hashes: Hashes,
+    snapshots: CheckpointChecker,
+    locks: Locks,
+    /// The members that applied a write over their quota and have not raised NOSPACE yet.
+    owes_alarm: BTreeSet<MemberId>,
+    /// Randomness for choosing when the expensive checks run.
+    audit_stream: Stream,
+    /// Randomness for choosing which checkpoints are read back and verified.
+    checkpoint_audit_stream: Stream,
+}
+
+impl Checkers {
+    pub(crate) fn new(setup: &Setup) -> Self {
+        let ids: Vec<_> = setup.initial_members.iter().map(|it| it.id).collect();
+        let options = &setup.options;
+        let ttl_min = lease::Config::new(options.tick, options.election_ticks, false).ttl_min;
+        Self {
+            setup: setup.clone(),
+            facts: Facts::new(),
+            coverage: Coverage::default(),
+            raft: Raft::new(&ids, ids.len() as u64),
+            ledger: Ledger::new(Model::new(ttl_min)),
+            checkpoints: CheckpointIndexes::default(),
+            corruption: Corruption::default(),
+            leases: lease_checker(setup),
+            history: HistoryRecorder::default(),
+            is_quota_bypassed: false,
+            hashes: Hashes::default(),
+            snapshots: CheckpointChecker::default(),
+            locks: Locks::default(),
+            owes_alarm: BTreeSet::new(),
+            audit_stream: Stream::new(setup.seed, Purpose::Audit, 0),
+            checkpoint_audit_stream: Stream::new(setup.seed, Purpose::Audit, 2),
+        }
+    }
+
+    /// Checks a property that the caller has evaluated. See [`Facts::expect`].
+    pub(crate) fn expect(
+        &mut self,
+        property: &'static str,
+        holds: bool,
+        detail: impl FnOnce() -> String,
+    ) -> Result<(), Violation> {
+        self.facts.expect(property, holds, detail)
+    }
+
+    fn count(&mut self, kind: &'static str) {
+        self.coverage.count(kind);
+    }
+
+    /// Returns the member that acts as leader in the highest term, if any.
+    pub(crate) fn leader(&self, machines: &Machines) -> Option<MemberId> {
+        let term = |member: &MemberId| self.raft.position(*member).term;
+        self.leaders(machines).max_by_key(term)
+    }
+
+    /// Returns all running members that act as leader, including deposed leaders that have not seen
+    /// the new term yet.
+    fn leaders(&self, machines: &Machines) -> impl Iterator<Item = MemberId> {
+        let leads = |(member, machine): &(&MemberId, &Machine)| {
+            machine.process.is_some() && self.raft.position(**member).leads
+        };
+        machines.iter().filter(leads).map(|(member, _)| *member)
+    }
+
+    /// Returns the number of voters in the committed membership.
+    pub(crate) fn voter_count(&self) -> usize {
+        self.raft.history.last().voters.len()
+    }
+
+    /// Returns whether `member` is absent from the committed membership.
+    pub(crate) fn is_removed(&self, member: MemberId) -> bool {
+        let members = self.raft.history.last();
+        !members.voters.contains(&member) && !members.learners.contains(&member)
+    }
+
+    /// Returns whether `healed` is a quorum in every configuration that one of its members may be
+    /// using.
+    ///
+    /// A membership change takes effect on a member only when it is applied. A lagging member still
+    /// holds elections under the old configuration, in which a newly promoted voter does not count.
+    pub(crate) fn has_quorum(&self, machines: &Machines, healed: &BTreeSet<MemberId>) -> bool {
+        let oldest = healed.iter().map(|member| {
+            let machine = &machines[member];
+            // A restarting member begins with the configuration in its checkpoint.
+            match &machine.process {
+                Some(process) => process.node.applied().0,
+                None => machine.checkpoint_index,
+            }
+        });
+        let mut configurations = self.raft.history.since(oldest.min().unwrap_or(0));
+        configurations.all(|members| members.have_quorum(|it| healed.contains(&it)))
+    }
+
+    /// Forgets the volatile state of a member whose process has exited.
+    pub(crate) fn on_exit(&mut self, member: MemberId) {
+        self.raft.on_stop(member);
+        self.owes_alarm.remove(&member);
+    }
+
+    /// Checks a client's belief that it holds a lock or has won an election against the committed
+    /// log.
+    pub(crate) fn on_lock_acquired(
+        &mut self,
+        machines: &Machines,
+        client: u64,
+        acquisition: &LockAcquisition,
+    ) -> Result<(), Violation> {
+        self.count(acquisition.kind);
+        let terms = machines.keys().map(|it| self.raft.position(*it).term);
+        self.coverage
+            .on_lock_acquired(client, terms.max().unwrap_or_default());
+        if self.corruption.any_altered() {
+            return Ok(());
+        }
+        self.locks
+            .on_acquired(&mut self.facts, &self.ledger, client, acquisition)
+    }
+
+    /// Adds the start of a register client's operation to the linearizability history.
+    pub(crate) fn history_invoke(&mut self, now_ns: u64, client: u64, call: &Call) {
+        let operation = match call {
+            Call::Propose(request) => history::operation(client, now_ns, request),
+            Call::Read(range) => Some(history::read(client, now_ns, range)),
+            Call::ReadTxn(txn) => {
+                let request = pb::InternalRaftRequest {
+                    txn: Some(txn.clone()),
+                    ..pb::InternalRaftRequest::default()
+                };
+                history::operation(client, now_ns, &request)
+            }
+            _ => None,
+        };
+        let operation = operation.expect("register clients only put, read, swap and delete");
+        self.history.on_invoke(operation);
+    }
+
+    /// Adds an operation's response or timeout to the linearizability history.
+    pub(crate) fn history_complete(&mut self, now_ns: u64, client: u64, result: &ClientResult<'_>) {
+        self.history.on_return(client, |operation| match result {
+            ClientResult::Response(response) => history::with_response(operation, now_ns, response),
+            ClientResult::Read(range) => history::with_read_response(operation, now_ns, range),
+            ClientResult::Failed => operation,
+        });
+    }
+
+    /// Runs the black-box linearizability check on the register clients' history, at the end of the
+    /// run.
+    pub(crate) fn check_client_history(&mut self) -> Result<(), Violation> {
+        let recorded = self.history.take();
+        record::add(|record| record.registers = recorded.clone());
+        if recorded.0.is_empty() {
+            return Ok(());
+        }
+        let stream = &mut Stream::new(self.setup.seed, Purpose::Audit, 1);
+        let tampered = history::check(&mut self.facts, &self.ledger, &recorded, stream)?;
+        self.count("history judged from outside");
+        self.count(match tampered {
+            TamperVerdict::Seen => "falsified history seen by both",
+            TamperVerdict::Explained => "falsified history another log explains",
+            TamperVerdict::Harmless => "falsified history that is as good",
+            TamperVerdict::Nothing => return Ok(()),
+        });
+        Ok(())
+    }
+
+    /// Checks that a member's hash equals the hashes that other members computed for the same
+    /// revisions.
+    pub(crate) fn check_hash(
+        &mut self,
+        member: MemberId,
+        hashed: MemberHash,
+    ) -> Result<(), Violation> {
+        let hash = hashed.hash;
+        // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
+        let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
+        if self.corruption.is_altered(member) || !has_stable_hash {
+            return Ok(());
+        }
+        self.hashes.record(&mut self.facts, member, hash)
+    }
+
+    /// Traces and checks the findings of a member's corruption check.
+    pub(crate) fn check_corruption_findings(
+        &mut self,
+        member: MemberId,
+        findings: &[Finding],
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
+        for finding in findings {
+            let kind = finding.kind.to_string();
+            recorder.trace(&[14, member.0], kind.as_bytes(), || {
+                let what = format!("hash check of {}", name(finding.member));
+                line(&name(member), what, &kind)
+            });
+            if finding.kind.is_corruption() {
+                self.count("other data found");
+            }
+        }
+        let voters = self.voter_count();
+        self.corruption
+            .on_compared(&mut self.facts, voters, member, findings)
+    }
+
+    /// Checks that a member starts if and only if no peer with the same compact revision reported a
+    /// different hash.
+    pub(crate) fn check_initial_hash_verdict(
+        &mut self,
+        member: MemberId,
+        (own, peers): (MemberHash, &[PeerHash]),
+        starts: bool,
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
+        let mut responses = peers.iter().filter_map(|peer| peer.answer.as_ref().ok());
+        let has_mismatch = responses.any(|other| {
+            other.hash.compact_revision == own.hash.compact_revision
+                && other.hash.hash != own.hash.hash
+        });
+        let verdict = match starts {
+            true => "passed the initial corruption check",
+            false => "failed the initial corruption check",
+        };
+        let is_correct = starts != has_mismatch;
+        self.facts.expect("corruption.start", is_correct, || {
+            let peers = peers.iter().map(|peer| match &peer.answer {
+                Ok(other) => (peer.member, show::hash(other.hash).to_string()),
+                Err(error) => (peer.member, error.to_string()),
+            });
+            let peers = peers.map(|(peer, said)| format!("{}: {said}", show::member(peer)));
+            format!(
+                "{} {verdict} with {}, but its peers reported {}",
+                show::member(member),
+                show::hash(own.hash),
+                show::list(peers)
+            )
+        })?;
+        recorder.trace(&[15, member.0, u64::from(starts)], &[], || {
+            line(&name(member), verdict, "")
+        });
+        Ok(())
+    }
+}
+
+/// Creates the lease checker. With lease checkpoints, a fault-free run gets a stricter expiry
+/// check, because a new leader then knows each lease's remaining TTL.
+fn lease_checker(setup: &Setup) -> Leases {
+    let options = &setup.options;
+    let has_fault_free_ending = !options.core_first && !options.final_power_loss;
+    let is_strict = options.is_fault_free() && has_fault_free_ending;
+    match setup.lease_checkpoints {
+        true => Leases::with_checkpoints(is_strict.then_some(setup.election_ns())),
+        false => Leases::default(),
+    }
+}

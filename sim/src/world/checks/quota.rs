@@ -1,0 +1,114 @@
+//! Checks of the storage quota and the NOSPACE alarm.
+
+use quorate_core::mvcc::View;
+use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb as pb;
+
+use super::Checkers;
+use crate::check::quota::{self, QuotaUsage};
+use crate::check::{Violation, show, state};
+use crate::world::machine::{Machines, PendingRequest, Process};
+
+/// Applying an entry grows the database by at most twice the entry's size plus this many bytes.
+const ROW_BYTES_MAX: u64 = 4096;
+
+impl Checkers {
+    /// Checks that a successful write was allowed by the quota.
+    pub(crate) fn check_write_within_quota(
+        &mut self,
+        process: &Process,
+        open: &PendingRequest,
+        request: &pb::InternalRaftRequest,
+    ) -> Result<(), Violation> {
+        let member = process.member;
+        if !self.setup.has_quota() || self.is_quota_bypassed {
+            return Ok(());
+        }
+        let before = process.size_before_step;
+        let usage = QuotaUsage {
+            quota_bytes: self.setup.quota_bytes() as u64,
+            came_bytes: open.size_bytes,
+            applied_bytes: (!before.may_have_shrunk).then_some(before.bytes),
+        };
+        quota::check_success(&mut self.facts, member, request, usage)
+    }
+
+    /// Returns whether a write that failed with a no-space error was in fact applied. If so, checks
+    /// that the member could have been over its quota when it applied the write.
+    pub(crate) fn check_no_space_error(
+        &mut self,
+        process: &Process,
+        id: u64,
+        request: &pb::InternalRaftRequest,
+    ) -> Result<bool, Violation> {
+        let member = process.member;
+        let indexes = self.ledger.indexes_of(id);
+        let was_applied = |index: &u64| {
+            let committed = self.ledger.get(*index).expect("the index is committed");
+            matches!(&committed.applied, Some((_, Ok(_))))
+        };
+        if !self.setup.has_quota() || !indexes.iter().any(was_applied) {
+            return Ok(false);
+        }
+        let first = process.applied_before + 1;
+        let last = self.raft.position(member).applied;
+        // The size can grow and shrink within one step, so compute an upper bound on its peak from
+        // the applied entries.
+        let applied = (first..=last).filter_map(|index| self.ledger.get(index));
+        let added: u64 = applied
+            .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
+            .sum();
+        let size_bytes = process.node.view().size_bytes();
+        let peak = process.size_before_step.bytes.max(size_bytes) + added;
+        let quota = self.setup.quota_bytes() as u64;
+        quota::check_no_space(&mut self.facts, member, request, peak, quota)?;
+        self.count("done, and said to be refused");
+        if !self.has_no_space() {
+            self.owes_alarm.insert(member);
+        }
+        Ok(true)
+    }
+
+    /// Checks the database size that a member reports against the keys and values that it holds.
+    pub(crate) fn check_reported_size(
+        &mut self,
+        member: MemberId,
+        view: &View,
+    ) -> Result<(), Violation> {
+        let Some(free_bytes) = self.setup.options.quota_room_bytes else {
+            return Ok(());
+        };
+        let held = view.range(&state::everything());
+        let kvs = held.expect("the current revision can be read").kvs;
+        let empty_bytes = self.setup.quota_bytes() as u64 - free_bytes;
+        let sizes = (view.size_bytes(), empty_bytes);
+        quota::check_size(&mut self.facts, member, sizes, &kvs)
+    }
+
+    /// Checks that a committed NOSPACE alarm names a known member in a run that has a quota.
+    pub(crate) fn check_no_space_alarm(
+        &mut self,
+        machines: &Machines,
+        member: MemberId,
+    ) -> Result<(), Violation> {
+        let is_possible = self.setup.has_quota() && machines.contains_key(&member);
+        self.facts.expect("quota.space", is_possible, || {
+            let member = show::member(member);
+            format!("NOSPACE was raised for {member}, which has no quota")
+        })?;
+        self.owes_alarm.clear();
+        self.count("alarm: NOSPACE");
+        Ok(())
+    }
+
+    /// Returns a member that applied a write over its quota and has not raised NOSPACE yet. The run
+    /// cannot end while there is one.
+    pub(crate) fn owes_alarm(&self) -> Option<MemberId> {
+        self.owes_alarm.first().copied()
+    }
+
+    /// Returns whether the NOSPACE alarm is raised in the committed log.
+    pub(crate) fn has_no_space(&self) -> bool {
+        self.ledger.model().has_alarm(pb::AlarmType::Nospace)
+    }
+}

@@ -1,0 +1,326 @@
+//! Checks of the responses that members send to clients.
+//!
+//! Every response is checked as it leaves the member, even if its client has stopped waiting.
+
+use std::time::Duration;
+
+use quorate_core::boundary::Response;
+use quorate_core::error::RequestError;
+use quorate_core::types::{MemberId, Ticket, Time};
+use quorate_proto::etcdserverpb as pb;
+
+use super::Checkers;
+use crate::check::contract::{self, RequestCategory};
+use crate::check::lease::Promise;
+use crate::check::lease_queries::{check_attached, check_listed, check_remaining_ttl};
+use crate::check::{Violation, convergence, durability, linearizability, read_index, show, strict};
+use crate::options::Options;
+use crate::world::machine::{Machine, PendingRequest, Process};
+use crate::world::workload::call::{Call, Reply};
+
+impl Checkers {
+    /// Informs the lease checker that a client has requested a renewal or revocation.
+    pub(crate) fn track_lease_call(&mut self, now_ns: u64, call: &Call) {
+        match call {
+            Call::Renew(lease) => self.leases.on_renewal_requested(now_ns, *lease),
+            Call::Propose(request) => {
+                if let Some(revoke) = &request.lease_revoke {
+                    self.leases.on_revoke_requested(revoke.id);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that a response belongs to a pending request and has the right type for it. Returns
+    /// that request.
+    pub(crate) fn match_response(
+        &mut self,
+        member: MemberId,
+        ticket: Ticket,
+        open: Option<PendingRequest>,
+        result: &Reply,
+    ) -> Result<PendingRequest, Violation> {
+        let is_valid = open
+            .as_ref()
+            .is_some_and(|it| it.call.is_valid_response(result));
+        self.facts.expect("contract.answer", is_valid, || {
+            let (member, id, outcome) = (show::member(member), ticket.0, show::outcome(result));
+            match open.as_ref().map(|open| &open.call) {
+                Some(call) => format!(
+                    "{member} sent the wrong type of response to request {id:x} ({call}): {outcome}"
+                ),
+                None => format!(
+                    "{member} responded to request {id:x}, which was not pending: {outcome}"
+                ),
+            }
+        })?;
+        Ok(open.expect("a valid response has a pending request"))
+    }
+
+    /// Runs the checks that apply to every response. `is_fault_free` says that the workload is
+    /// running and the run's only faults are leadership transfers.
+    pub(crate) fn check_response(
+        &mut self,
+        now_ns: u64,
+        machine: &Machine,
+        open: &PendingRequest,
+        result: &Reply,
+        is_fault_free: bool,
+    ) -> Result<(), Violation> {
+        let process = machine.process();
+        let member = process.member;
+        match result {
+            Ok(response) => {
+                self.coverage.on_response(response);
+                self.check_response_in_time(member, machine.clock.read(now_ns), open)?;
+            }
+            Err(error) => {
+                self.coverage.on_error(&open.call, error);
+                self.check_error_response(now_ns, process, open, error, is_fault_free)?;
+            }
+        }
+        if self.setup.strict_reconfig_check && matches!(open.call, Call::ChangeMembers(_)) {
+            let (expected, actual) = (open.expected_rejection.as_ref(), result.as_ref().err());
+            strict::check_response(&mut self.facts, member, expected, actual)?;
+        }
+        self.check_leadership_confirmed(member, open, result)?;
+        self.check_lease_grant_or_renewal(open, result)
+    }
+
+    /// Checks that a member was allowed to fail this request with `error`.
+    fn check_error_response(
+        &mut self,
+        now_ns: u64,
+        process: &Process,
+        open: &PendingRequest,
+        error: &RequestError,
+        is_fault_free: bool,
+    ) -> Result<(), Violation> {
+        let member = process.member;
+        if *error == RequestError::Stopped && self.is_removed(member) {
+            return Ok(()); // A removed member fails all pending requests and exits.
+        }
+        let kind = match &open.call {
+            Call::Propose(request) => request_kind(request),
+            Call::Read(_) | Call::ReadTxn(_) => RequestCategory::Read,
+            Call::Renew(_) | Call::TimeToLive(_) => RequestCategory::OfLeader,
+            _ => RequestCategory::Other,
+        };
+        let waited = Duration::from_nanos(now_ns - open.arrived_ns);
+        let is_wrong = self.is_false_not_leader(process, open, error)
+            || is_fault_free && self.needs_fault(open, error);
+        self.facts.expect("contract.error", !is_wrong, || {
+            let (member, call, error) = (show::member(member), &open.call, show::error(error));
+            let failure = format!("{error} after {waited:?}");
+            format!("{member} failed a request ({call}) that no fault prevented: {failure}")
+        })?;
+        let timeout = self.setup.options.request_timeout;
+        contract::check_error(&mut self.facts, kind, error, waited, timeout)
+    }
+
+    /// Returns whether a `NotLeader` error is wrong: the member has been leader since the request
+    /// arrived, and had applied all entries from earlier terms.
+    fn is_false_not_leader(
+        &self,
+        process: &Process,
+        open: &PendingRequest,
+        error: &RequestError,
+    ) -> bool {
+        let position = self.raft.position(process.member);
+        let last_applied = self.ledger.get(process.applied_before);
+        *error == RequestError::NotLeader
+            && position.leads
+            && open.own_leader_term == Some(position.term)
+            && last_applied.is_some_and(|last_applied| last_applied.entry.term == position.term)
+    }
+
+    /// Returns whether only a fault can explain `error`: a request timed out, or a leadership
+    /// transfer failed, although the cluster had elected a leader.
+    fn needs_fault(&self, open: &PendingRequest, error: &RequestError) -> bool {
+        let is_late = matches!(
+            error,
+            RequestError::Timeout | RequestError::TimeoutDueToLeaderFail
+        );
+        // A transfer needs several messages and fsyncs, so it is required to succeed only if those
+        // are fast compared with the election timeout.
+        let Options { network, disk, .. } = &self.setup.options;
+        let step_ns = network.delay_ns.max(disk.sync_ns);
+        let is_failed_transfer = matches!(open.call, Call::Transfer)
+            && matches!(error, RequestError::Other(_))
+            && step_ns * 100 <= self.setup.election_ns();
+        (is_late || is_failed_transfer) && open.latest_leader_term > 0
+    }
+
+    /// Checks that a successful response came before the request timeout, as measured by the
+    /// member's clock.
+    fn check_response_in_time(
+        &mut self,
+        member: MemberId,
+        now: Time,
+        open: &PendingRequest,
+    ) -> Result<(), Violation> {
+        if !open.has_timeout() {
+            return Ok(());
+        }
+        let waited = now.since(open.handled_at);
+        let timeout = self.setup.options.request_timeout;
+        let in_time = waited < timeout;
+        self.facts.expect("contract.patience", in_time, || {
+            let (member, call) = (show::member(member), &open.call);
+            let limit = format!("the request timeout is {timeout:?}");
+            format!("{member} served a request ({call}) after {waited:?}, but {limit}")
+        })
+    }
+
+    /// Checks that a linearizable read or a lease renewal was served only after a quorum confirmed
+    /// the leader.
+    fn check_leadership_confirmed(
+        &mut self,
+        member: MemberId,
+        open: &PendingRequest,
+        result: &Reply,
+    ) -> Result<(), Violation> {
+        let request = match result {
+            Ok(Response::ReadReady) => "a linearizable read",
+            Ok(Response::LeaseRenewed { .. }) => "a lease renewal",
+            _ => return Ok(()),
+        };
+        let (facts, raft) = (&mut self.facts, &self.raft);
+        let position = raft.position(member);
+        let term = position.term;
+        if position.leads && open.own_leader_term == Some(term) {
+            let (history, since_ns) = (&raft.history, open.arrived_ns);
+            let confirmed = raft
+                .confirmations
+                .check_request(facts, history, member, request, term, since_ns);
+            confirmed.map_err(|it| match self.ledger.get(position.committed) {
+                Some(last) if last.entry.term < term => {
+                    let detail = format!(
+                        "{} had not yet committed an entry as leader in term {term}, but it \
+                         served {request} without confirmation from a quorum",
+                        show::member(member)
+                    );
+                    Violation::new(it.property, detail)
+                }
+                _ => it,
+            })?;
+        }
+        let newest = open.latest_leader_term;
+        let newest = (newest, raft.leader_in(newest));
+        read_index::check_term(facts, member, request, term, newest)
+    }
+
+    /// Passes a successful lease grant or renewal to the lease checker.
+    fn check_lease_grant_or_renewal(
+        &mut self,
+        open: &PendingRequest,
+        result: &Reply,
+    ) -> Result<(), Violation> {
+        let promise = |lease, ttl| Promise {
+            lease,
+            ttl,
+            came_ns: open.arrived_ns,
+        };
+        match (&open.call, result) {
+            (Call::Renew(lease), Ok(Response::LeaseRenewed { ttl })) if *ttl > 0 => {
+                self.count("lease renewed");
+                self.leases
+                    .on_renewed(&mut self.facts, promise(*lease, *ttl))
+            }
+            (Call::Propose(_), Ok(Response::LeaseGrant(granted))) => self
+                .leases
+                .on_granted(&mut self.facts, promise(granted.id, granted.ttl)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the response to a proposal against the committed log.
+    pub(crate) fn check_write_result(
+        &mut self,
+        process: &Process,
+        ticket: Ticket,
+        open: &PendingRequest,
+        request: &pb::InternalRaftRequest,
+        result: &Reply,
+    ) -> Result<(), Violation> {
+        // A write over the quota can be applied and still return a no-space error.
+        let is_no_space = matches!(result, Err(RequestError::NoSpace));
+        if is_no_space && self.check_no_space_error(process, ticket.0, request)? {
+            return Ok(());
+        }
+        if !self.corruption.is_altered(process.member) {
+            let committed = open.commit_at_arrival;
+            linearizability::on_write(&mut self.facts, &self.ledger, ticket.0, committed, result)?;
+        }
+        if result.is_ok() {
+            self.check_write_within_quota(process, open, request)?;
+            self.count("write acknowledged");
+            durability::on_ack(&mut self.facts, &self.raft, &self.ledger, ticket.0)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the response to a lease listing or a time-to-live request. A member without a leader
+    /// may list stale leases.
+    pub(crate) fn check_lease_query(
+        &mut self,
+        now_ns: u64,
+        process: &Process,
+        open: &PendingRequest,
+        result: &Reply,
+    ) -> Result<(), Violation> {
+        self.check_lease_list(process, result)?;
+        let member = process.member;
+        let (about, reported): (_, Vec<_>) = match result {
+            Ok(Response::LeaseLeases(listed)) if process.node.status().leader.is_some() => {
+                (None, listed.leases.iter().map(|lease| lease.id).collect())
+            }
+            Ok(Response::LeaseTimeToLive(response)) => {
+                let granted = self.leases.granted(response.id);
+                check_remaining_ttl(&mut self.facts, member, response, granted, now_ns)?;
+                // The attached keys can be checked only if this step applied no entries; otherwise
+                // the response's index is unknown.
+                if process.node.applied().0 == process.applied_before
+                    && !self.corruption.is_altered(member)
+                {
+                    check_attached(&mut self.facts, member, response, &process.node.view())?;
+                }
+                let known = (response.granted_ttl > 0).then_some(response.id);
+                (Some(response.id), known.into_iter().collect())
+            }
+            _ => return Ok(()),
+        };
+        let (facts, committed) = (&mut self.facts, open.commit_at_arrival);
+        check_listed(facts, &self.ledger, member, committed, about, &reported)
+    }
+
+    /// Checks a lease listing against the reference model. The check is skipped unless the member
+    /// had applied the whole committed log before this step, because the listing's index is
+    /// otherwise unknown.
+    fn check_lease_list(&mut self, process: &Process, result: &Reply) -> Result<(), Violation> {
+        let member = process.member;
+        let last = self.ledger.last();
+        let applied = self.raft.position(member).applied;
+        if let Ok(Response::LeaseLeases(response)) = result
+            && process.applied_before == last
+            && applied == last
+        {
+            let mut listed: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
+            listed.sort_unstable();
+            let expected: Vec<_> = self.ledger.model().leases().collect();
+            convergence::check_leases(&mut self.facts, member, &listed, &expected)?;
+        }
+        Ok(())
+    }
+}
+
+fn request_kind(request: &pb::InternalRaftRequest) -> RequestCategory {
+    let is_txn = request.txn.is_some();
+    RequestCategory::Proposal {
+        puts: is_txn || request.put.is_some(),
+        has_revision: is_txn || request.compaction.is_some(),
+        grants: request.lease_grant.is_some(),
+        revokes: request.lease_revoke.is_some(),
+    }
+}

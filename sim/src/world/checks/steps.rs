@@ -1,0 +1,417 @@
+//! The checks that follow a node step.
+
+use std::collections::BTreeMap;
+
+use quorate_core::boundary::Output;
+use quorate_core::mvcc::View;
+use quorate_core::types::{MemberId, Revision, Time};
+use quorate_proto::{decode, etcdserverpb as pb};
+
+use super::Checkers;
+use crate::check::convergence::{self, FinalState};
+use crate::check::members::Members;
+use crate::check::raft::Position;
+use crate::check::{Facts, Violation, configuration, contract, show, state};
+use crate::world::machine::{Machine, Machines, PendingRequest, Process, Promotion};
+use crate::world::recorder::Recorder;
+use crate::world::workload::watcher::{Watcher, watcher_on};
+
+/// The fraction of node steps after which the whole store is compared with the reference model, in
+/// parts per million.
+const AUDIT_CONTENT_PPM: u32 = 5_000;
+/// The fraction of node steps after which the durable WAL is verified, in parts per million.
+const AUDIT_DURABLE_PPM: u32 = 300;
+/// A node step runs the member's internal invariant checks if the trace event count is a multiple
+/// of this.
+const INVARIANT_CHECK_INTERVAL: u64 = 16;
+
+impl Checkers {
+    /// Checks the WAL writes that a node step has requested.
+    pub(crate) fn check_writes(
+        &mut self,
+        member: MemberId,
+        outputs: &[Output],
+    ) -> Result<(), Violation> {
+        for output in outputs {
+            let Output::Write(write) = output else {
+                continue;
+            };
+            let last = self.raft.shadow(member).memory.last();
+            if write.entries.first().is_some_and(|it| it.index <= last) {
+                self.count("entries overwritten");
+            }
+            let facts = &mut self.facts;
+            self.raft.on_write(facts, member, write)?;
+            self.checkpoints.check_write(facts, member, write)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the membership changes that a leader proposed in this step, and the learner
+    /// promotions that it accepted.
+    pub(crate) fn check_membership_proposals(
+        &mut self,
+        process: &Process,
+        outputs: &[Output],
+        promotions: &[Promotion],
+    ) -> Result<(), Violation> {
+        let member = process.member;
+        let node = &process.node;
+        if !node.is_leader() {
+            return Ok(());
+        }
+        let position = (node.term().0, node.applied().0);
+        for output in outputs {
+            if let Output::Write(write) = output {
+                self.raft
+                    .check_proposed(&mut self.facts, member, position, &write.entries)?;
+            }
+        }
+        for promotion in promotions {
+            let is_response = |output: &Output| match output {
+                Output::Reply { ticket, .. } => *ticket == promotion.ticket,
+                _ => false,
+            };
+            // The request may already have timed out.
+            let is_open = process.pending.contains_key(&promotion.ticket);
+            if is_open && !outputs.iter().any(is_response) {
+                self.raft
+                    .check_promotion(&mut self.facts, member, promotion.learner)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the node's term, role, commit index and applied index, and returns them.
+    pub(crate) fn check_position(
+        &mut self,
+        now_ns: u64,
+        process: &Process,
+    ) -> Result<Position, Violation> {
+        let (member, node) = (process.member, &process.node);
+        let applied = node.applied().0;
+        let position = Position {
+            term: node.term().0,
+            committed: node.committed().0,
+            applied,
+            leads: node.is_leader(),
+        };
+        let before = self.raft.position(member);
+        if position.leads && !before.leads {
+            self.count("leader elected");
+            self.leases.on_leader(now_ns);
+        }
+        let (facts, ledger) = (&mut self.facts, &mut self.ledger);
+        self.raft.on_position(facts, ledger, member, position)?;
+        let view = node.view();
+        if !self.corruption.is_altered(member) {
+            state::check_revisions(facts, ledger, member, applied, &view)?;
+        }
+        self.checkpoints.check_applied(facts, member, applied)?;
+        if applied != before.applied {
+            self.check_configuration(process)?;
+        }
+        Ok(position)
+    }
+
+    /// Counts a leader change and examines the newly committed entries. `before` is the member's
+    /// position before its step.
+    pub(crate) fn on_progress(
+        &mut self,
+        machines: &Machines,
+        member: MemberId,
+        before: Position,
+    ) -> Result<(), Violation> {
+        let position = self.raft.position(member);
+        if position.leads && !before.leads {
+            let leaders = self.leaders(machines).count();
+            self.coverage.on_new_leader(member, leaders);
+        }
+        let mut indexes = self.coverage.newly_committed(self.ledger.last());
+        indexes.try_for_each(|index| self.on_committed(machines, index, position))
+    }
+
+    fn on_committed(
+        &mut self,
+        machines: &Machines,
+        index: u64,
+        position: Position,
+    ) -> Result<(), Violation> {
+        let committed = self.ledger.get(index).expect("the index is committed");
+        let entry = &committed.entry;
+        let is_of_earlier_term = position.leads && entry.term < position.term;
+        let data = entry.data.clone().filter(|_| committed.applied.is_some());
+        let request = data.and_then(|data| decode::<pb::InternalRaftRequest>(data).ok());
+        if is_of_earlier_term && index > self.setup.options.members {
+            self.count("entries of an earlier term committed");
+        }
+        let Some(request) = request else {
+            return Ok(());
+        };
+        if request.lease_revoke.is_some() {
+            // In simulation, client requests have even IDs and a member's own requests have odd
+            // IDs.
+            match request.header.as_ref().is_some_and(|it| it.id % 2 == 1) {
+                true => self.count("lease expired"),
+                false => self.count("lease revoked"),
+            }
+        }
+        if request.compaction.is_some() {
+            self.count("compaction done");
+        }
+        if let Some(alarm) = &request.alarm {
+            let id = request.header.as_ref().map_or(request.id, |it| it.id);
+            self.check_alarm(machines, id, alarm)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a committed CORRUPT or NOSPACE alarm is justified.
+    fn check_alarm(
+        &mut self,
+        machines: &Machines,
+        id: u64,
+        alarm: &pb::AlarmRequest,
+    ) -> Result<(), Violation> {
+        let is_raised = alarm.action() == pb::alarm_request::AlarmAction::Activate;
+        let member = MemberId(alarm.member_id);
+        match alarm.alarm() {
+            pb::AlarmType::Corrupt if is_raised => {
+                self.count("alarm: CORRUPT");
+                let voters = self.voter_count();
+                self.corruption
+                    .on_alarm(&mut self.facts, voters, id, member)
+            }
+            pb::AlarmType::Nospace if is_raised => self.check_no_space_alarm(machines, member),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the last peer list that the node gave its transport matches the membership at
+    /// its applied index.
+    pub(crate) fn check_peer_list(
+        &mut self,
+        member: MemberId,
+        outputs: &[Output],
+        is_first_step: bool,
+    ) -> Result<(), Violation> {
+        let reported = outputs.iter().rev().find_map(|output| match output {
+            Output::Peers(peers) => Some(peers),
+            _ => None,
+        });
+        let Some(reported) = reported else {
+            let member = show::member(member);
+            let detail = || format!("{member} started without giving its transport a peer list");
+            return self.facts.expect("members.urls", !is_first_step, detail);
+        };
+        let reported = reported.iter().map(|it| (it.member, it.peer_urls.clone()));
+        let applied = self.raft.position(member).applied;
+        let addresses = &self.raft.addresses;
+        addresses.check_transport(&mut self.facts, member, applied, &reported.collect())
+    }
+
+    /// Checks that the member's Raft configuration matches the committed log at its applied index.
+    fn check_configuration(&mut self, process: &Process) -> Result<(), Violation> {
+        let member = process.member;
+        let node = &process.node;
+        let applied = node.applied().0;
+        if !self.setup.is_bootstrapped_at(applied) {
+            return Ok(());
+        }
+        let (found, expected) = (node.conf_state(), self.raft.history.at(applied));
+        configuration::check(&mut self.facts, member, applied, &found, expected)
+    }
+
+    /// Runs the lease and duplicate request checks after a node step.
+    pub(crate) fn check_leases_after_step(
+        &mut self,
+        now_ns: u64,
+        machines: &Machines,
+        member: MemberId,
+    ) -> Result<(), Violation> {
+        let machine = &machines[&member];
+        let process = machine.process();
+        self.leases.on_rate(machine.clock.rate());
+        let first_recovered_index = |id: u64| {
+            let by = machines.iter().find(|(it, _)| it.0 & 0xffff == id >> 48);
+            let process = by.and_then(|(_, machine)| machine.process.as_ref());
+            process.map_or(0, |process| process.recovered_entries.start)
+        };
+        let new = self.leases.processed_index() + 1;
+        contract::check_once(&mut self.facts, &self.ledger, new, first_recovered_index)?;
+        self.leases.follow(&mut self.facts, now_ns, &self.ledger)?;
+        let (before, applied) = (process.applied_before, process.node.applied().0);
+        if applied <= before || self.corruption.is_altered(member) {
+            return Ok(());
+        }
+        let view = process.node.view();
+        let span = (before, applied);
+        self.leases
+            .check_keys(&mut self.facts, &self.ledger, member, span, &view)
+    }
+
+    /// Checks that, after a node step, no pending request is past its timeout by more than one
+    /// tick.
+    pub(crate) fn check_pending_timeouts(
+        &mut self,
+        process: &Process,
+        now: Time,
+    ) -> Result<(), Violation> {
+        let is_timed = |open: &&PendingRequest| open.has_timeout() && open.handled_at > Time(0);
+        // Tickets increase, so the first match is the oldest request.
+        let Some(oldest) = process.pending.values().find(is_timed) else {
+            return Ok(());
+        };
+        let timeout = self.setup.options.request_timeout;
+        let waited = now.since(oldest.handled_at);
+        let in_time = waited <= timeout + self.setup.options.tick;
+        self.facts.expect("contract.patience", in_time, || {
+            format!(
+                "{} has not responded to a request ({}) after {waited:?}, but the request timeout \
+                 is {timeout:?}",
+                show::member(process.member),
+                oldest.call
+            )
+        })
+    }
+
+    /// Occasionally runs the checks that are too expensive for every node step.
+    pub(crate) fn audit(
+        &mut self,
+        machine: &Machine,
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
+        let process = machine.process();
+        if recorder.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
+            process.node.check_content();
+            process.hub.check();
+        }
+        if self.audit_stream.chance(AUDIT_CONTENT_PPM) {
+            self.audit_content(process, recorder)?;
+        }
+        if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
+            self.audit_durable_wal(process.member, &machine.disk)?;
+        }
+        Ok(())
+    }
+
+    /// Compares the member's membership, auth state and store with the reference model.
+    pub(crate) fn audit_content(
+        &mut self,
+        process: &Process,
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
+        let member = process.member;
+        if self.corruption.is_altered(member) {
+            return Ok(());
+        }
+        let applied = process.node.applied().0;
+        if self.setup.is_bootstrapped_at(applied) {
+            let listed = process.node.status().members;
+            let (learners, voters) = listed.iter().partition(|member| member.is_learner);
+            let ids =
+                |members: Vec<&pb::Member>| members.iter().map(|it| MemberId(it.id)).collect();
+            let found = Members::new(ids(voters), ids(learners));
+            let urls = |it: &pb::Member| (MemberId(it.id), it.peer_urls.clone());
+            let urls = listed.iter().map(urls).collect();
+            let addresses = &self.raft.addresses;
+            addresses.check(&mut self.facts, member, applied, &urls)?;
+            let history = &self.raft.history;
+            history.check(&mut self.facts, member, applied, &found)?;
+            self.check_configuration(process)?;
+        }
+        self.audit_auth(process)?;
+        let view = process.node.view();
+        state::check_content(&mut self.facts, &self.ledger, member, &view)?;
+        self.check_reported_size(member, &view)?;
+        // Also hash at a multiple of 8, so that members at different revisions can be compared.
+        let current = view.revision().0;
+        for revision in [0, current / 8 * 8] {
+            let at = if revision == 0 { current } else { revision };
+            // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
+            if self.ledger.model().is_empty_at(at) {
+                continue;
+            }
+            let hash = self
+                .hashes
+                .check(&mut self.facts, member, &view, revision)?;
+            if let Some(hash) = hash {
+                recorder.trace_hash(7, member, "computes HashKV", hash);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each watch cursor of `process` is consistent with the events that its client has
+    /// received.
+    fn inspect_watches(&self, process: &Process, watchers: &[Watcher]) -> Result<(), Violation> {
+        let member = process.member;
+        for (stream, number) in &process.streams {
+            let watcher = &watchers[*number];
+            let watches = watcher.watches.iter().zip(&watcher.start_revisions);
+            for (id, (watch, requested)) in (1..).zip(watches) {
+                if let Some(cursor) = process.hub.cursor(*stream, id) {
+                    watch
+                        .check_cursor(&mut Facts::new(), &self.ledger, *requested, cursor)
+                        .map_err(|it| it.with_context(&watcher_on(*number, member)))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs all checks of a member's in-memory state, for an inspection.
+    pub(crate) fn inspect_memory(
+        &mut self,
+        process: &Process,
+        watchers: &[Watcher],
+    ) -> Result<(), Violation> {
+        let (member, node) = (process.member, &process.node);
+        let (applied, view) = (node.applied().0, node.view());
+        let (facts, ledger) = (&mut Facts::new(), &self.ledger);
+        state::check_history(facts, ledger, member, applied, &view)?;
+        state::check_revisions(facts, ledger, member, applied, &view)?;
+        state::check_content(facts, ledger, member, &view)?;
+        node.check_content();
+        process.hub.check();
+        self.inspect_watches(process, watchers)?;
+        self.audit_auth(process)
+    }
+
+    /// Checks that the members, which have converged, hold equal state.
+    pub(crate) fn compare_final_states(
+        &mut self,
+        machines: &Machines,
+        recorder: &mut Recorder,
+    ) -> Result<(), Violation> {
+        let mut states = BTreeMap::new();
+        for member in machines.members() {
+            let process = machines.process(member);
+            self.audit_content(process, recorder)?;
+            self.audit_durable_wal(member, &machines[&member].disk)?;
+            let view = process.node.view();
+            let hash = view.hash_kv(Revision(0));
+            let final_state = FinalState {
+                applied: self.raft.position(member).applied,
+                revision: view.revision().0,
+                compacted: view.compact_revision().0,
+                hash: hash.expect("the current revision can be hashed").hash,
+                earlier: self.earlier_hash(&view),
+                alarms: process.node.status().alarms.to_vec(),
+            };
+            states.insert(member, final_state);
+        }
+        convergence::check(&mut self.facts, &states)
+    }
+
+    /// Returns a revision halfway between the compact revision and the current revision, with its
+    /// hash. Returns `None` if no rows remain at that revision, because the hash then depends on
+    /// timing (core/src/mvcc/hash.rs).
+    fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
+        let (now, compacted) = (view.revision().0, view.compact_revision().0);
+        let at = (now + compacted.max(1)) / 2;
+        let has_stable_hash = at > compacted && !self.ledger.model().is_empty_at(at);
+        let hash = view.hash_kv(Revision(at)).ok()?;
+        has_stable_hash.then_some((at, hash.hash))
+    }
+}

@@ -1,0 +1,144 @@
+//! The events in the simulator's queue.
+
+use std::fmt;
+
+use quorate_core::checkpoint::SharedJob;
+use quorate_core::types::{MemberId, Revision};
+use quorate_core::wal::SegmentRequest;
+
+use super::hash_queries::HashQueryStep;
+use super::machine::Machines;
+use super::snapshots::SnapshotTransfer;
+use crate::network::Delivery;
+
+/// An event in the simulator's queue.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// A Raft message arrives.
+    Deliver(Delivery),
+    /// A snapshot arrives.
+    Snapshot(Box<SnapshotTransfer>),
+    /// An event inside a member's process. It is dropped if the given incarnation has exited.
+    Process(MemberId, u64, ProcessEvent),
+    /// Starts the member's process, unless another incarnation has started since.
+    Boot(MemberId, u64),
+    /// The client with this index starts its next operation.
+    ClientStarts(usize),
+    /// The request of the given client and operation number arrives at a member.
+    RequestArrives(usize, u64),
+    /// The request of the given client and operation number times out.
+    ClientTimesOut(usize, u64),
+    /// The watcher with this index connects to a member.
+    WatcherConnects(usize),
+    /// The fault with this index in the plan starts.
+    FaultBegins(usize),
+    /// A multi-step fault, such as a rolling restart, takes its next step.
+    FaultSteps(usize),
+    /// The fault with this index in the plan ends.
+    FaultEnds(usize),
+    /// Notifies each member of the peer links that have gone up or down.
+    PollLinks,
+    /// The operator takes the next step of the member replacement with this index.
+    Replace(usize),
+    /// The operator checks for NOSPACE alarms.
+    OperatorStep,
+    /// A hash query for a corruption check advances.
+    HashQuery(Box<HashQueryStep>),
+    /// A corrupted disk is repaired, unless another incarnation has started since.
+    Repair(MemberId, u64),
+    /// The workload and the faults stop, and the cluster must start to recover.
+    Heal,
+    /// Checks whether the cluster has recovered from the faults.
+    CheckConvergence,
+}
+
+/// An event inside a member's process. It is deferred while the process is paused.
+#[derive(Debug)]
+pub(crate) enum ProcessEvent {
+    /// The node processes its inbox.
+    NodeStep,
+    /// The WAL writer takes its next step.
+    Wal(WalStage),
+    /// The next WAL segment is preallocated.
+    PreallocateSegment(SegmentRequest),
+    /// The pending checkpoint is written.
+    Checkpoint,
+    /// The watcher with this index reads from its watch stream.
+    ReadWatchStream(usize),
+    /// A hash query for a corruption check advances.
+    HashQuery(Box<HashQueryStep>),
+    /// A client finishes downloading a backup. The revision is the member's compact revision when
+    /// the backup started.
+    Backup(SharedJob, Revision),
+}
+
+/// A step of the simulated WAL writer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WalStage {
+    /// Writes all queued work as one batch.
+    Append,
+    /// Syncs the batch and reports its completion.
+    Finish,
+}
+
+/// The kind of a simulation step, which identifies the code that the step ran.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepKind {
+    /// A process started and recovered from its disk.
+    Start,
+    /// A node processed its inputs.
+    Turn,
+    /// Records were appended to the WAL.
+    Append,
+    /// The WAL was synced.
+    Sync,
+    /// A WAL sync failed.
+    FailedSync,
+    /// A checkpoint or backup was written.
+    Image,
+    /// A snapshot arrived from the leader.
+    Snapshot,
+    /// A watcher read from its watch stream.
+    Pull,
+    /// Any other step, such as a client or network event.
+    Other,
+}
+
+/// Describes the step and names the core functions that it called.
+impl fmt::Display for StepKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "at startup (replica::open, Found::recover)",
+            Self::Turn => "during a Raft step (Node::flush, Hub::advance)",
+            Self::Append => "during a WAL append (Replica::append)",
+            Self::Sync => "during a WAL fsync (Replica::finish)",
+            Self::FailedSync => "during a failed WAL fsync (Replica::finish)",
+            Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
+            Self::Snapshot => "while receiving a snapshot (checkpoint::Arrival)",
+            Self::Pull => "while delivering watch events (Hub::next)",
+            Self::Other => "outside any member",
+        })
+    }
+}
+
+impl Event {
+    /// Returns the kind of step that handles this event.
+    pub(super) fn step_kind(&self, machines: &Machines) -> StepKind {
+        match self {
+            Self::Boot(..) => StepKind::Start,
+            Self::Snapshot(_) => StepKind::Snapshot,
+            Self::Process(member, _, event) => match event {
+                ProcessEvent::NodeStep => StepKind::Turn,
+                ProcessEvent::Wal(WalStage::Append) => StepKind::Append,
+                ProcessEvent::Wal(WalStage::Finish) if machines[member].disk.fails_next_sync() => {
+                    StepKind::FailedSync
+                }
+                ProcessEvent::Wal(WalStage::Finish) => StepKind::Sync,
+                ProcessEvent::Checkpoint | ProcessEvent::Backup(..) => StepKind::Image,
+                ProcessEvent::ReadWatchStream(_) => StepKind::Pull,
+                ProcessEvent::PreallocateSegment(_) | ProcessEvent::HashQuery(_) => StepKind::Other,
+            },
+            _ => StepKind::Other,
+        }
+    }
+}

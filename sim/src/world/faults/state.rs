@@ -1,0 +1,124 @@
+//! The progress of the planned faults, and the choice of their targets.
+
+use quorate_core::types::MemberId;
+
+use crate::plan::{Fault, Target, Trigger};
+use crate::random::{Purpose, Stream};
+use crate::world::machine::Machines;
+
+/// The state of all faults in the run's plan, indexed by their position in the plan.
+pub(crate) struct Faults {
+    pub(super) states: Vec<FaultState>,
+    /// The faults that are waiting for a condition to start or end.
+    pub(super) conditional: Vec<usize>,
+    /// The (member, incarnation) of the last process in which bit rot hit a file-backed value.
+    pub(super) rotted_process: Option<(MemberId, u64)>,
+}
+
+/// The runtime state of one planned fault.
+pub(crate) struct FaultState {
+    pub(super) number: usize,
+    pub(super) plan: Fault,
+    /// Randomness for choices that are made when the fault is injected.
+    pub(super) stream: Stream,
+    /// The member that the fault was injected into.
+    pub(super) target: Option<MemberId>,
+    /// The target's incarnation after injection, so that ending the fault does not affect a later
+    /// process.
+    pub(super) incarnation: u64,
+    pub(super) stage: FaultStage,
+    /// The number of steps taken by a multi-step fault.
+    pub(super) steps: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultStage {
+    Pending,
+    Active,
+    Ended,
+}
+
+impl FaultState {
+    /// Returns the target of a fault that has started.
+    pub(super) fn member(&self) -> MemberId {
+        self.target.expect("a started fault has a target")
+    }
+}
+
+impl Faults {
+    pub(crate) fn new(seed: u64, plan: &[Fault]) -> Self {
+        let state = |(number, fault): (usize, &Fault)| FaultState {
+            number,
+            plan: fault.clone(),
+            stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
+            target: None,
+            incarnation: 0,
+            stage: FaultStage::Pending,
+            steps: 0,
+        };
+        let is_conditional = |number: &usize| matches!(plan[*number].from, Trigger::When { .. });
+        Self {
+            states: plan.iter().enumerate().map(state).collect(),
+            conditional: (0..plan.len()).filter(is_conditional).collect(),
+            rotted_process: None,
+        }
+    }
+
+    /// Returns the latest start time of each fault.
+    pub(crate) fn start_times(&self) -> Vec<u64> {
+        let faults = self.states.iter();
+        faults.map(|fault| fault.plan.from.latest_ns()).collect()
+    }
+
+    /// Returns whether at least one fault other than a membership change has started.
+    pub(crate) fn has_injected_failure(&self) -> bool {
+        let mut faults = self.states.iter();
+        faults.any(|it| it.stage != FaultStage::Pending && !it.plan.kind.spec().changes_members)
+    }
+
+    /// Ends the given stage of fault `number`. Returns `false` if the fault is in another stage.
+    pub(super) fn leave_stage(&mut self, number: usize, stage: FaultStage) -> bool {
+        if self.states[number].stage != stage {
+            return false;
+        }
+        self.conditional.retain(|waiting| *waiting != number);
+        self.states[number].stage = FaultStage::Ended;
+        true
+    }
+
+    /// Makes fault `number` active, and returns its maximum duration.
+    pub(super) fn activate(&mut self, number: usize) -> u64 {
+        let fault = &mut self.states[number];
+        fault.stage = FaultStage::Active;
+        if matches!(fault.plan.until, Trigger::When { .. }) {
+            self.conditional.push(number);
+        }
+        fault.plan.until.latest_ns()
+    }
+
+    pub(super) fn choose_target(
+        &mut self,
+        number: usize,
+        machines: &Machines,
+        leader: Option<MemberId>,
+    ) -> Option<MemberId> {
+        let target = self.states[number].plan.target.clone();
+        let earlier_target = match target {
+            Target::SameAs(other) | Target::NotSameAs(other) => self.states[other].target,
+            _ => None,
+        };
+        let stream = &mut self.states[number].stream;
+        let mut others_than = |excluded: Option<MemberId>| {
+            let others = machines.members_where(|member, _| Some(member) != excluded);
+            (!others.is_empty()).then(|| *stream.pick(&others))
+        };
+        match target {
+            Target::Any => others_than(None),
+            Target::Leader => leader.or_else(|| others_than(None)),
+            Target::Follower => others_than(leader),
+            Target::Member(member_number) => machines.by_number(member_number),
+            Target::SameAs(_) => earlier_target,
+            Target::NotSameAs(_) => others_than(earlier_target),
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Checks that the cluster detects silent data corruption.
+//!
+//! The corrupted member's responses cannot be checked, so the run ends with these steps instead of
+//! the usual convergence checks:
+//!
+//! ```text
+//!   heal ─► all members catch up ─► restart, compact ─► hashes differ? ─► CORRUPT ─► writes fail
+//! ```
+
+use std::collections::BTreeMap;
+
+use quorate_core::types::{MemberId, Revision};
+use quorate_proto::etcdserverpb as pb;
+
+use super::state::{DETECTION_STEPS, Detection, Phase};
+use crate::check::state::everything;
+use crate::check::{Violation, show};
+use crate::world::World;
+use crate::world::workload::call::{Call, compact, delete_key, grant_lease, probe_key, probe_put};
+
+/// The index of the compaction step, which is the first detection step that can remove the
+/// corrupted row.
+const COMPACTION_STEP: u64 = 3;
+
+impl World {
+    /// Heals all faults and starts the phase in which the injected corruption must be detected.
+    pub(super) fn begin_corruption_detection(&mut self) {
+        self.heal_network_and_disks();
+        self.healing.phase = Phase::DetectingCorruption(Detection::default());
+        self.checks.is_quota_bypassed = true;
+        self.reset_deadline();
+        self.schedule_poll();
+    }
+
+    /// Checks whether the injected corruption has been detected, and drives detection forward.
+    /// `compacted` is the revision of the probe compaction. Returns `false` when the run is over.
+    pub(super) fn poll_corruption_detection(
+        &mut self,
+        steps: u64,
+        compacted: Option<Revision>,
+    ) -> Result<bool, Violation> {
+        self.schedule_poll();
+        if self.checks.ledger.model().has_alarm(pb::AlarmType::Corrupt) {
+            self.checks.expect("corruption.found", true, String::new)?;
+            return self.check_writes_rejected();
+        }
+        let is_late = self.now_ns > self.healing.deadline_ns;
+        let failed_start = self.machines.values().any(|it| it.failed_initial_check);
+        if let Some(missing) = self.checks.pending_activity(&self.machines) {
+            // A member that fails its initial corruption check counts as detected, and the
+            // remaining members are then not required to make progress.
+            let is_live = !is_late || failed_start;
+            self.checks.expect("converge.live", is_live, || missing)?;
+            return Ok(!is_late);
+        }
+        // Wait for the full check to find the mismatch before the compaction can remove it. The
+        // hashes of earlier compactions may have been compared before the corruption, and are never
+        // compared again.
+        if steps == COMPACTION_STEP && !failed_start {
+            let difference = self.checks.full_check_mismatch(&self.machines);
+            if self.await_corrupt_alarm(is_late, difference)? {
+                return Ok(true);
+            }
+        }
+        if steps < DETECTION_STEPS {
+            self.run_detection_step(steps)?;
+            return Ok(true);
+        }
+        if failed_start {
+            self.count("altered member did not start");
+            self.checks.expect("corruption.found", true, String::new)?;
+            return Ok(false);
+        }
+        let (checks, machines) = (&self.checks, &self.machines);
+        let difference = checks
+            .full_check_mismatch(machines)
+            .or_else(|| checks.compaction_check_mismatch(machines))
+            .or_else(|| checks.missing_compaction_hash(machines, compacted?));
+        let waits = self.await_corrupt_alarm(is_late, difference)?;
+        if !waits {
+            self.count("altered data not to be seen");
+        }
+        Ok(waits)
+    }
+
+    /// Returns whether to keep waiting for the CORRUPT alarm, which is the case if `difference`
+    /// describes a detectable mismatch. Fails if the deadline has passed.
+    fn await_corrupt_alarm(
+        &mut self,
+        is_late: bool,
+        difference: Option<String>,
+    ) -> Result<bool, Violation> {
+        let Some(difference) = difference else {
+            return Ok(false);
+        };
+        self.checks.expect("corruption.found", !is_late, || {
+            format!("CORRUPT was not raised, although {difference}")
+        })?;
+        self.count("altered data waited for");
+        Ok(true)
+    }
+
+    /// Runs the next step that exposes the corruption to the corruption checks.
+    ///
+    /// Steps 0 and 1 checkpoint and restart the corrupted members, so that the initial check covers
+    /// all of their data. Steps 2 and 3 write a new revision and compact at it, which hashes all
+    /// remaining rows.
+    fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
+        let Some(leader) = self.leader().filter(|it| self.machines.can_be_probed(*it)) else {
+            return Ok(());
+        };
+        let has_initial_check = self.setup.options.comparisons.at_start;
+        let corrupted = self.machines.members_where(|member, machine| {
+            has_initial_check
+                && self.checks.corruption.is_altered(member)
+                && !machine.failed_initial_check
+        });
+        if !corrupted.iter().all(|it| self.machines.can_be_probed(*it)) {
+            return Ok(());
+        }
+        if let Phase::DetectingCorruption(detection) = &mut self.healing.phase {
+            detection.steps += 1;
+        }
+        match steps {
+            0 => {
+                for member in corrupted {
+                    self.probe(member, Call::Checkpoint)?;
+                }
+            }
+            1 => {
+                for member in corrupted {
+                    self.crash(member);
+                    self.boot_later(member);
+                }
+            }
+            2 => self.probe(leader, probe_put(self.now_ns))?,
+            _ => self.probe(leader, compact(self.checks.ledger.model().revision(), true))?,
+        }
+        Ok(())
+    }
+
+    /// Checks that, once CORRUPT is raised, every member reports the alarm, rejects writes and
+    /// serves reads. Returns `false` when the run is over.
+    fn check_writes_rejected(&mut self) -> Result<bool, Violation> {
+        let alarms = self.checks.ledger.model().alarms();
+        let last = self.checks.ledger.last();
+        let in_time = self.now_ns <= self.healing.deadline_ns + self.setup.convergence_timeout_ns();
+        let mut pending = None;
+        for member in self.machines.members() {
+            let Some(process) = &self.machines[&member].process else {
+                continue;
+            };
+            if self.checks.raft.position(member).applied == last {
+                let reported = process.node.status().alarms;
+                let facts = &mut self.checks.facts;
+                facts.expect("corruption.refusal", *reported == alarms, || {
+                    format!(
+                        "{} reports the alarms {}, but the committed log gives {}",
+                        show::member(member),
+                        show::alarms(&reported),
+                        show::alarms(&alarms)
+                    )
+                })?;
+            }
+            let Phase::DetectingCorruption(probes) = &self.healing.phase else {
+                return Ok(true);
+            };
+            let count = |of: &BTreeMap<_, _>| of.get(&member).copied().unwrap_or(0_u64);
+            if count(&probes.rejected_writes) < 4 || count(&probes.served_reads) == 0 {
+                pending = Some(member);
+                if self.machines.can_be_probed(member) {
+                    self.send_rejection_probes(member)?;
+                }
+            }
+        }
+        let Some(member) = pending else {
+            self.count("corrupt cluster refused everything");
+            return Ok(false);
+        };
+        if !in_time && self.checks.lost_quorum_to_initial_checks(&self.machines) {
+            self.count("corrupt cluster without a quorum");
+            return Ok(false);
+        }
+        self.checks.expect("converge.live", in_time, || {
+            let member = show::member(member);
+            format!("{member} did not both reject writes and serve reads while CORRUPT was raised")
+        })?;
+        Ok(true)
+    }
+
+    fn send_rejection_probes(&mut self, member: MemberId) -> Result<(), Violation> {
+        let calls = [
+            probe_put(self.now_ns),
+            delete_key(probe_key()),
+            compact(self.checks.ledger.model().revision(), false),
+            grant_lease(1 << 50, 1),
+            Call::Read(everything()),
+        ];
+        for call in calls {
+            self.probe(member, call)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,403 @@
+//! The liveness and convergence checks that end a run, after the workload and the faults stop.
+//!
+//! ```text
+//!   FaultInjection ─► Converging ─► Converging ─► Checkpointing ─► ExpiringLeases ─► done
+//!                     (a quorum,    (all members)       │
+//!                      optional)        ▲               │ optional power loss on all machines
+//!                                       └───────────────┘
+//! ```
+//!
+//! Some runs first heal only a quorum, which must make progress while the other members stay
+//! faulty. A run with injected data corruption ends differently; see `corruption.rs`.
+//!
+//! The healed members have *converged* when:
+//!
+//! - Each member is running, has applied the whole log and has no pending request.
+//! - Each member has served a new write, a new linearizable read and a watch event.
+//! - A probe lease was granted and, if only a quorum is healed, has expired.
+//! - The leader is stable, and every watch has received all of its events.
+//!
+//! Finally, all members must hold equal state and write byte-identical checkpoints, and the
+//! remaining leases must expire on time. The quorum check is waived only if too many disks are
+//! corrupted for a quorum to work.
+
+mod corruption;
+pub(super) mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::types::MemberId;
+
+use super::World;
+use super::event::Event;
+use super::requests::PROBES_PASS;
+use super::workload::call::{Call, grant_lease, probe_put};
+use crate::check::state::everything;
+use crate::check::{Violation, convergence, show};
+use crate::network::LinkFault;
+use state::{Phase, Round};
+
+/// The fault index under which the network tracks the link faults of members outside the healed
+/// quorum.
+const UNHEALED_FAULT: usize = usize::MAX;
+/// The approximate latency cap for the links of a member that stays slow. A read crosses four such
+/// links, each with a long tail, so it outlasts the member's retry interval but not the client's
+/// timeout.
+const SLOW_NS_MAX: u64 = 100_000_000;
+/// The interval between convergence checks.
+const POLL_NS: u64 = 100_000_000;
+
+impl World {
+    /// Stops the workload and all faults, and starts the first recovery phase.
+    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        self.recorder
+            .cluster_event(9, "workload and faults stop", "load and faults end");
+        self.end_all_faults();
+        self.network.make_reliable();
+        self.heal_network();
+        let members = self.machines.members();
+        for &member in &members {
+            let machine = &mut self.machines[&member];
+            machine.disk_delay_factor = 1;
+            machine.disk.heal();
+            if machine.is_paused {
+                self.resume(member);
+            }
+        }
+        self.setup.options.disk.stall_ppm = 0;
+        if self.checks.corruption.any_altered() {
+            self.begin_corruption_detection();
+            return Ok(());
+        }
+        if self.setup.options.core_first && members.len() > 2 && self.operator.replacements_done() {
+            return self.heal_quorum(&members);
+        }
+        self.heal_all();
+        Ok(())
+    }
+
+    /// Heals a random quorum and keeps the other members faulty. The quorum must make progress on
+    /// its own.
+    fn heal_quorum(&mut self, members: &[MemberId]) -> Result<(), Violation> {
+        let quorum = members.len() / 2 + 1;
+        let mut candidates = self.machines.intact();
+        if candidates.len() < quorum {
+            return self.waive_liveness();
+        }
+        let mut healed = BTreeSet::new();
+        let stream = &mut self.healing.stream;
+        let size = stream.between(quorum as u64, candidates.len() as u64) as usize;
+        while healed.len() < size || !self.checks.has_quorum(&self.machines, &healed) {
+            if candidates.is_empty() {
+                self.count("no core could work alone");
+                self.heal_all();
+                return Ok(());
+            }
+            let position = self.healing.stream.below(candidates.len() as u64) as usize;
+            healed.insert(candidates.swap_remove(position));
+        }
+        for member in members {
+            if healed.contains(member) {
+                self.power_on(*member);
+            } else {
+                self.keep_faulty(*member);
+            }
+        }
+        self.count("core healed alone");
+        self.begin_convergence(healed, true, false);
+        Ok(())
+    }
+
+    /// Skips the quorum liveness check because too many disks are corrupted. Verifies that claim,
+    /// then repairs all disks and heals all members.
+    fn waive_liveness(&mut self) -> Result<(), Violation> {
+        let (intact, members) = (self.machines.intact().len(), self.machines.members().len());
+        convergence::check_stall_is_justified(&mut self.checks.facts, intact, members)?;
+        self.count("liveness excused by damage");
+        self.heal_all();
+        Ok(())
+    }
+
+    /// Gives a member outside the healed quorum a lasting fault: a crash, a full or one-way
+    /// partition, or slow links.
+    fn keep_faulty(&mut self, member: MemberId) {
+        let mut fault = self.healing.stream.below(5);
+        if !self.setup.options.pre_vote {
+            fault = fault.min(1); // Without pre-vote, a half-connected member deposes every leader.
+        }
+        if self.machines[&member].disk.is_corrupted() {
+            fault = 0; // As leader, it could have no intact snapshot for a lagging follower.
+        }
+        let delay_factor = (SLOW_NS_MAX / self.setup.options.network.delay_ns).clamp(1, 20);
+        self.recorder
+            .member_event("stays outside of the core", member, fault);
+        if fault == 0 {
+            self.crash(member);
+            self.machines[&member].is_off = true;
+            return;
+        }
+        self.power_on(member);
+        for other in self.machines.peers_of(member) {
+            let (out, back) = match fault {
+                1 => (LinkFault::Cut, LinkFault::Cut),
+                2 => (LinkFault::Slow(1), LinkFault::Cut),
+                3 => (LinkFault::Cut, LinkFault::Slow(1)),
+                _ => (LinkFault::Slow(delay_factor), LinkFault::Slow(delay_factor)),
+            };
+            self.network.add_fault(UNHEALED_FAULT, member, other, out);
+            self.network.add_fault(UNHEALED_FAULT, other, member, back);
+        }
+    }
+
+    /// Allows the machine to run again. If its process is down, repairs its disk and restarts it.
+    fn power_on(&mut self, member: MemberId) {
+        let machine = &mut self.machines[&member];
+        machine.is_off = false;
+        if machine.process.is_none() {
+            machine.repair_disk();
+            self.schedule_boot(0, member);
+        }
+    }
+
+    /// Heals all members and starts waiting for them to converge.
+    fn heal_all(&mut self) {
+        let members = self.heal_network_and_disks();
+        self.begin_convergence(members, false, !self.setup.options.final_power_loss);
+    }
+
+    fn heal_network(&mut self) {
+        let held = self.network.heal(self.now_ns);
+        self.schedule_deliveries(held);
+    }
+
+    /// Heals the network, repairs all disks and starts all stopped members. Returns the members.
+    fn heal_network_and_disks(&mut self) -> BTreeSet<MemberId> {
+        self.recorder
+            .cluster_event(12, "all faults heal", "everything heals");
+        self.heal_network();
+        let members: BTreeSet<_> = self.machines.members().into_iter().collect();
+        for &member in &members {
+            // Repair running members too: a leader with a corrupted checkpoint cannot send a
+            // snapshot to a lagging follower.
+            self.machines[&member].repair_disk();
+            self.power_on(member);
+        }
+        members
+    }
+
+    /// Gives the current phase the usual time to complete, from now on.
+    fn reset_deadline(&mut self) {
+        self.healing.deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
+    }
+
+    /// Fails the run if the deadline of the current phase has passed. `missing` describes what the
+    /// cluster has not done yet.
+    fn check_deadline(&mut self, missing: String) -> Result<(), Violation> {
+        let in_time = self.now_ns <= self.healing.deadline_ns;
+        self.checks.expect("converge.live", in_time, || missing)
+    }
+
+    fn schedule_poll(&mut self) {
+        self.schedule_after(POLL_NS, Event::CheckConvergence);
+    }
+
+    fn begin_convergence(&mut self, healed: BTreeSet<MemberId>, is_partial: bool, is_final: bool) {
+        self.start_probe_watchers(&healed);
+        let has_full_check = !self.setup.options.comparisons.everything.is_zero();
+        self.healing.awaits_corruption_check = has_full_check && self.machines.members().len() > 1;
+        self.healing.begin_round(healed, is_partial, is_final);
+        self.healing.leader = (None, self.now_ns);
+        self.reset_deadline();
+        self.schedule_poll();
+    }
+
+    fn start_probe_watchers(&mut self, members: &BTreeSet<MemberId>) {
+        for &member in members {
+            let number = self.workload.start_probe_watcher(self.setup.seed, member);
+            self.schedule(self.now_ns, Event::WatcherConnects(number));
+        }
+    }
+
+    /// Runs the periodic check for the current phase, and advances to the next phase when it
+    /// passes. Returns `false` when the run is over.
+    pub(super) fn poll_healing(&mut self) -> Result<bool, Violation> {
+        // The leader may be outside the healed quorum, as long as the quorum serves requests.
+        let leader = self.leader();
+        if self.healing.leader.0 != leader {
+            self.healing.leader = (leader, self.now_ns);
+        }
+        self.include_new_members();
+        match &self.healing.phase {
+            Phase::FaultInjection => Ok(true),
+            Phase::Converging(round) => self.poll_convergence(&round.clone()).map(|()| true),
+            Phase::DetectingCorruption(detection) => {
+                self.poll_corruption_detection(detection.steps, detection.compacted)
+            }
+            Phase::Checkpointing { is_final } => self.compare_final_checkpoints(*is_final),
+            Phase::ExpiringLeases => self.await_lease_expiry(),
+        }
+    }
+
+    /// Requires members that joined after the faults healed to converge as well.
+    fn include_new_members(&mut self) {
+        if let Phase::Converging(round) = &mut self.healing.phase
+            && !round.is_partial
+        {
+            let members: BTreeSet<_> = self.machines.members().into_iter().collect();
+            let new = &members - &round.healed;
+            round.healed = members;
+            self.start_probe_watchers(&new);
+        }
+    }
+
+    fn poll_convergence(&mut self, round: &Round) -> Result<(), Violation> {
+        if let Some(missing) = self.unmet_condition(round) {
+            if round.is_partial && self.healed_quorum_is_corrupted(round) {
+                return self.waive_liveness();
+            }
+            self.check_deadline(format!("{missing}, long after the faults ended"))?;
+            self.schedule_poll();
+            self.send_probes(round);
+            return Ok(());
+        }
+        let facts = &mut self.checks.facts;
+        facts.expect("converge.live", true, String::new)?;
+        if round.is_partial {
+            self.count("core worked alone");
+            self.heal_all();
+            return Ok(());
+        }
+        for watcher in &self.workload.watchers {
+            let missing = watcher.unmet_condition(&self.checks.ledger);
+            let is_live = missing.is_none();
+            facts.expect("watch.live", is_live, || missing.unwrap_or_default())?;
+        }
+        self.checks
+            .compare_final_states(&self.machines, &mut self.recorder)?;
+        self.reset_deadline();
+        self.request_final_checkpoints(round.is_final)
+    }
+
+    fn unmet_condition(&self, round: &Round) -> Option<String> {
+        if !self.operator.replacements_done() {
+            return Some("a member replacement has not finished".to_owned());
+        }
+        let healing = &self.healing;
+        let unmet = healing.unmet_condition(round, &self.machines, &self.checks, &self.workload);
+        unmet.or_else(|| healing.unstable_leader(self.now_ns, self.setup.election_ns()))
+    }
+
+    /// Returns whether a member of the healed quorum is down with a corrupted disk, and too few
+    /// intact disks remain to form a quorum.
+    fn healed_quorum_is_corrupted(&self, round: &Round) -> bool {
+        let machines = &self.machines;
+        let is_lost = |it: &MemberId| !machines.is_running(*it) && machines[it].disk.is_corrupted();
+        round.healed.iter().any(is_lost) && 2 * machines.intact().len() <= machines.members().len()
+    }
+
+    /// Sends a write, a read and a lease listing to each healed member that has not yet served both
+    /// kinds of request and delivered a watch event. Also requests the probe lease until it is
+    /// granted.
+    fn send_probes(&mut self, round: &Round) {
+        for &member in &round.healed {
+            let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
+            let is_done =
+                writes > 0 && reads > 0 && self.workload.has_delivered_watch_event(member);
+            if !is_done && self.machines.can_be_probed(member) {
+                let read = Call::Read(everything());
+                for call in [probe_put(self.now_ns), read, Call::Leases] {
+                    self.probe(member, call).expect(PROBES_PASS);
+                }
+            }
+        }
+        let mut healed = round.healed.iter().copied();
+        if self.checks.leases.has_ended(round.lease).is_none()
+            && let Some(member) = healed.find(|it| self.machines.can_be_probed(*it))
+        {
+            // A TTL of 1 is raised to the cluster's minimum.
+            let grant = grant_lease(round.lease, 1);
+            self.probe(member, grant).expect(PROBES_PASS);
+        }
+    }
+
+    fn request_final_checkpoints(&mut self, is_final: bool) -> Result<(), Violation> {
+        for member in self.machines.members() {
+            self.probe(member, Call::Checkpoint)?;
+        }
+        self.healing.phase = Phase::Checkpointing { is_final };
+        self.schedule_poll();
+        Ok(())
+    }
+
+    /// Waits until all members have written a checkpoint at the same index, then checks that the
+    /// files are byte-identical. Returns `false` when the run is over.
+    fn compare_final_checkpoints(&mut self, is_final: bool) -> Result<bool, Violation> {
+        let members = self.machines.members();
+        if let Some(member) = members.iter().find(|it| !self.machines.can_be_probed(**it)) {
+            let member = show::member(*member);
+            self.check_deadline(format!("{member} did not write the final checkpoint"))?;
+            self.schedule_poll();
+            return Ok(true);
+        }
+        let has_stale_snapshot = |it: &&MemberId| {
+            checkpoint::has_no_pending_snapshot(&self.machines[it].disk) != Ok(true)
+        };
+        let stale = members.iter().find(has_stale_snapshot);
+        let in_time = stale.is_none() || self.now_ns <= self.healing.deadline_ns;
+        self.checks.expect("snapshot.discarded", in_time, || {
+            let member = stale.map(|it| show::member(*it)).unwrap_or_default();
+            format!("{member} still has a snapshot file that it never installed")
+        })?;
+        if stale.is_some() {
+            self.schedule_poll();
+            return Ok(true);
+        }
+        // The log can advance between two members' checkpoints, for example when a lease expires.
+        // In that case, request new checkpoints.
+        let index_of = |member| self.machines[member].checkpoint_index;
+        let indexes: BTreeSet<_> = members.iter().map(index_of).collect();
+        if indexes.len() > 1 {
+            let indexes = show::list(indexes);
+            self.check_deadline(format!("checkpoint indexes never converged: {indexes}"))?;
+            return self.request_final_checkpoints(is_final).map(|()| true);
+        }
+        let checkpoints = members.iter().map(|member| {
+            let bytes = self.machines[member].disk.read_file(DATABASE);
+            (*member, bytes.unwrap_or_default())
+        });
+        let checkpoints: BTreeMap<_, _> = checkpoints.collect();
+        self.count("images compared");
+        convergence::check_checkpoints(&mut self.checks.facts, &checkpoints)?;
+        if let Some((member, bytes)) = checkpoints.into_iter().next() {
+            let index = self.machines[&member].checkpoint_index;
+            self.checks.check_snapshot_contents(member, index, bytes)?;
+        }
+        if is_final {
+            self.healing.phase = Phase::ExpiringLeases;
+            self.healing.leader = (self.leader(), self.now_ns);
+            self.reset_deadline();
+            self.healing.deadline_ns += 2 * self.checks.leases.longest_ns();
+            return self.await_lease_expiry();
+        }
+        self.lose_all_power()?;
+        let members = self.machines.members().into_iter().collect();
+        self.begin_convergence(members, false, true);
+        Ok(true)
+    }
+
+    /// Checks that all leases expire on time now that no client renews them. Returns `false` once
+    /// all have expired.
+    fn await_lease_expiry(&mut self) -> Result<bool, Violation> {
+        let (since_ns, election_ns) = (self.healing.leader.1, self.setup.election_ns());
+        let (facts, leases) = (&mut self.checks.facts, &self.checks.leases);
+        let all_ended = leases.check_all_expire(facts, self.now_ns, since_ns, election_ns)?;
+        let in_time = all_ended || self.now_ns <= self.healing.deadline_ns;
+        let missing = || "leases never expired because the leader kept changing".to_owned();
+        facts.expect("converge.live", in_time, missing)?;
+        if !all_ended {
+            self.schedule_poll();
+        }
+        Ok(!all_ended)
+    }
+}

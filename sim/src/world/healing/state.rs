@@ -1,0 +1,216 @@
+//! The phases of a run, and the progress that the cluster has made in the current phase.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::boundary::Response;
+use quorate_core::error::RequestError;
+use quorate_core::types::{MemberId, Revision, Ticket};
+
+use crate::check::show;
+use crate::random::{Purpose, Stream};
+use crate::world::checks::Checkers;
+use crate::world::machine::Machines;
+use crate::world::workload::Workload;
+use crate::world::workload::call::{Call, Reply};
+
+/// The base for the IDs of probe leases, above any ID that clients use.
+const PROBE_LEASES: i64 = 1 << 40;
+/// The leader must stay the same for this many election timeouts.
+const STABLE_ELECTIONS: u64 = 2;
+/// The number of detection steps (checkpoint, restart, write, compaction) after which every
+/// corruption check has had a chance to find the mismatch.
+pub(super) const DETECTION_STEPS: u64 = 4;
+
+/// The state of the cluster's recovery from the injected faults.
+pub(crate) struct Healing {
+    pub(crate) phase: Phase,
+    /// Whether a leader must still start a full corruption check before the cluster counts as
+    /// converged.
+    pub(crate) awaits_corruption_check: bool,
+    /// Randomness for choosing which members heal first.
+    pub(super) stream: Stream,
+    /// The number of convergence rounds that have started.
+    rounds: i64,
+    /// The current leader, and the time at which it was first observed in this phase.
+    pub(super) leader: (Option<MemberId>, u64),
+    /// The time by which the current phase must end.
+    pub(super) deadline_ns: u64,
+}
+
+/// The current phase of a run.
+pub(crate) enum Phase {
+    /// The workload runs while faults are injected.
+    FaultInjection,
+    /// The faults have healed, and the healed members must converge.
+    Converging(Round),
+    /// A member's data was silently corrupted, and the cluster must detect it.
+    DetectingCorruption(Detection),
+    /// All members write a checkpoint, so that the files can be compared. A power loss follows
+    /// unless `is_final` is set.
+    Checkpointing { is_final: bool },
+    /// The run waits for the remaining leases to expire. A new leader restarts the lease timers.
+    ExpiringLeases,
+}
+
+/// One round of convergence.
+#[derive(Clone)]
+pub(crate) struct Round {
+    /// The members that must converge: all members, or a quorum.
+    pub(crate) healed: BTreeSet<MemberId>,
+    /// Whether only a quorum is healed, while the other members stay faulty.
+    pub(super) is_partial: bool,
+    /// Whether this is the last round, which no power loss follows.
+    pub(super) is_final: bool,
+    /// The ID of the probe lease. It must be granted and, if `is_partial` is set, also expire.
+    pub(super) lease: i64,
+    /// The number of (writes, reads) that each member has served in this round.
+    pub(super) served: BTreeMap<MemberId, (u64, u64)>,
+}
+
+/// The progress of corruption detection, with the members' responses to probe requests.
+#[derive(Default)]
+pub(crate) struct Detection {
+    /// The number of detection steps taken so far.
+    pub(super) steps: u64,
+    /// The revision of the probe compaction, which ran while the cluster was otherwise idle.
+    pub(super) compacted: Option<Revision>,
+    /// The number of writes that each member rejected because of the CORRUPT alarm.
+    pub(super) rejected_writes: BTreeMap<MemberId, u64>,
+    /// The number of linearizable reads that each member served.
+    pub(super) served_reads: BTreeMap<MemberId, u64>,
+}
+
+impl Healing {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            phase: Phase::FaultInjection,
+            awaits_corruption_check: false,
+            stream: Stream::new(seed, Purpose::Heal, 0),
+            rounds: 0,
+            leader: (None, 0),
+            deadline_ns: 0,
+        }
+    }
+
+    pub(crate) fn is_injecting_faults(&self) -> bool {
+        matches!(self.phase, Phase::FaultInjection)
+    }
+
+    pub(super) fn begin_round(
+        &mut self,
+        healed: BTreeSet<MemberId>,
+        is_partial: bool,
+        is_final: bool,
+    ) {
+        self.rounds += 1;
+        self.phase = Phase::Converging(Round {
+            healed,
+            is_partial,
+            is_final,
+            lease: PROBE_LEASES + self.rounds,
+            served: BTreeMap::new(),
+        });
+    }
+
+    /// Counts a write or read that `member` served during the convergence phase.
+    pub(crate) fn count_served(&mut self, member: MemberId, is_write: bool) {
+        if let Phase::Converging(round) = &mut self.phase {
+            let (writes, reads) = round.served.entry(member).or_default();
+            *(if is_write { writes } else { reads }) += 1;
+        }
+    }
+
+    /// Counts a member's response to a probe during the corruption detection phase.
+    pub(crate) fn track_corruption_probe(&mut self, member: MemberId, call: &Call, result: &Reply) {
+        let Phase::DetectingCorruption(probes) = &mut self.phase else {
+            return;
+        };
+        match (call, result) {
+            (Call::Read(_), Ok(_)) => *probes.served_reads.entry(member).or_default() += 1,
+            (Call::Propose(_), Err(RequestError::Corrupt)) => {
+                *probes.rejected_writes.entry(member).or_default() += 1;
+            }
+            (Call::Propose(request), Ok(Response::Compact(_)))
+                if probes.steps == DETECTION_STEPS =>
+            {
+                let compaction = request.compaction.as_ref();
+                probes.compacted = compaction.map(|it| Revision(it.revision));
+            }
+            // Other results prove nothing: the member may not have applied the alarm yet.
+            _ => {}
+        }
+    }
+
+    /// Describes the first condition for convergence that is not met yet, if any.
+    pub(super) fn unmet_condition(
+        &self,
+        round: &Round,
+        machines: &Machines,
+        checks: &Checkers,
+        workload: &Workload,
+    ) -> Option<String> {
+        if checks.has_no_space() {
+            return Some("the NOSPACE alarm is still raised".to_owned());
+        }
+        if let Some(member) = checks.owes_alarm() {
+            let member = show::member(member);
+            return Some(format!(
+                "{member} exceeded its quota but has not raised NOSPACE"
+            ));
+        }
+        if self.awaits_corruption_check {
+            return Some("no leader has run the full corruption check".to_owned());
+        }
+        let last = checks.ledger.last();
+        for &member in &round.healed {
+            let unmet = |problem: &str| Some(format!("{} {problem}", show::member(member)));
+            let Some(process) = &machines[&member].process else {
+                return unmet("is not running");
+            };
+            let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
+            if writes == 0 || reads == 0 {
+                let served = format!("{writes} writes and {reads} reads served");
+                return unmet(&format!("is not serving both writes and reads ({served})"));
+            }
+            if !workload.has_delivered_watch_event(member) {
+                return unmet("has not delivered any watch event");
+            }
+            let position = checks.raft.position(member);
+            if position.applied != last {
+                return unmet(&format!(
+                    "has not caught up with commit index {last} ({position})"
+                ));
+            }
+            if let Some((Ticket(id), open)) = process.pending.first_key_value() {
+                let call = &open.call;
+                return unmet(&format!("has not responded to request {id:x} ({call})"));
+            }
+        }
+        let lease = round.lease;
+        match checks.leases.has_ended(lease) {
+            None => return Some(format!("lease {lease} has not been granted")),
+            Some(false) if round.is_partial => {
+                return Some(format!("lease {lease} has not expired"));
+            }
+            _ => {}
+        }
+        let members = machines.members();
+        (0..).zip(&workload.watchers).find_map(|(number, watcher)| {
+            let watched_member = watcher.member(number, &members);
+            let is_relevant = watched_member.is_none_or(|member| round.healed.contains(&member));
+            watcher
+                .unmet_condition(&checks.ledger)
+                .filter(|_| is_relevant)
+        })
+    }
+
+    /// Describes the problem if the cluster has not had one leader for long enough.
+    pub(super) fn unstable_leader(&self, now_ns: u64, election_ns: u64) -> Option<String> {
+        let (leader, since_ns) = self.leader;
+        if leader.is_none() {
+            return Some("the cluster has no leader".to_owned());
+        }
+        let is_recent = now_ns < since_ns + STABLE_ELECTIONS * election_ns;
+        is_recent.then(|| "the leader keeps changing".to_owned())
+    }
+}

@@ -1,0 +1,284 @@
+//! Simulates the operator, who replaces members and clears NOSPACE alarms. Both jobs continue
+//! after the faults heal.
+//!
+//! To replace a member, the operator removes it, adds a learner, and promotes the learner once the
+//! leader allows it, retrying each request until the change is committed. Only one replacement runs
+//! at a time, because a three-member cluster cannot survive two lost disks.
+//!
+//! To clear NOSPACE, the operator deletes keys, compacts, waits until every member has free space,
+//! and disarms the alarm.
+
+use bytes::Bytes;
+use quorate_core::boundary::MembersChange;
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::member::member_id;
+use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+
+use super::World;
+use super::event::Event;
+use super::healing::state::Phase;
+use super::machine::{Machine, PendingRequest};
+use super::workload::call::{Call, alarm_call, compact, delete, key};
+use super::workload::client::OPERATOR;
+use crate::check::Violation;
+use crate::random::{Purpose, Stream};
+
+/// The typical interval between the operator's retries.
+const RETRY_NS: u64 = 150_000_000;
+/// The probability, per operator step, that a removed member is shut down, in parts per million.
+const SWITCHED_OFF_PPM: u32 = 100_000;
+/// The typical interval between the operator's alarm checks.
+const POLL_NS: u64 = 150_000_000;
+/// The free space that every member must have before the operator disarms the alarm.
+const MIN_FREE_BYTES: u64 = 4_000;
+
+/// The state of the simulated operator.
+pub(crate) struct Operator {
+    /// The member replacements that have started, including finished ones.
+    replacements: Vec<Replacement>,
+    /// Randomness for the handling of NOSPACE alarms.
+    stream: Stream,
+}
+
+/// The progress of replacing one member with a new member.
+struct Replacement {
+    old: MemberId,
+    new: MemberRecord,
+    stream: Stream,
+    is_done: bool,
+}
+
+impl Operator {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            replacements: Vec::new(),
+            stream: Stream::new(seed, Purpose::Operator, 1),
+        }
+    }
+
+    /// Returns whether all member replacements have finished.
+    pub(super) fn replacements_done(&self) -> bool {
+        self.replacements.iter().all(|it| it.is_done)
+    }
+
+    /// Returns whether a cluster with this many initial members can tolerate another replacement.
+    ///
+    /// The total number is capped. The remaining members may still use the configuration from
+    /// before the last change, so a second lost disk out of three could leave one voter of two.
+    fn may_replace(&self, members: u64) -> bool {
+        self.replacements_done() && (self.replacements.len() as u64) < (members - 1) / 2
+    }
+
+    /// Notes that `new` replaces `old`, and returns the index of the replacement.
+    fn add_replacement(&mut self, seed: u64, old: MemberId, new: MemberRecord) -> usize {
+        let index = self.replacements.len();
+        let stream = Stream::new(seed, Purpose::Heal, index as u64 + 1);
+        self.replacements.push(Replacement {
+            old,
+            new,
+            stream,
+            is_done: false,
+        });
+        index
+    }
+
+    /// Returns a request that frees space: a compaction, or a deletion of all shared workload keys.
+    /// Locks, elections and registers use other prefixes.
+    fn free_space(&mut self, revision: i64) -> Call {
+        if !self.stream.chance(500_000) {
+            return compact(revision, false);
+        }
+        delete(pb::DeleteRangeRequest {
+            key: key(0),
+            range_end: Bytes::from_static(b"key."),
+            prev_kv: false,
+        })
+    }
+}
+
+impl World {
+    /// Starts replacing `member`, and destroys its machine first if `is_disk_lost` is set. Returns
+    /// `false` if the cluster could not tolerate the replacement.
+    pub(super) fn begin_replacement(&mut self, member: MemberId, is_disk_lost: bool) -> bool {
+        if !self.operator.may_replace(self.setup.options.members) {
+            return false;
+        }
+        if is_disk_lost {
+            self.power_off(member);
+            self.machines[&member].is_lost = true;
+        }
+        let number = self.machines.len() as u64 + 1;
+        let peer_urls = vec![format!("http://10.0.0.{number}:2380")];
+        let new = MemberRecord {
+            id: member_id(&peer_urls, "", Some(self.now_ns as i64)),
+            peer_urls,
+            name: String::new(),
+            client_urls: Vec::new(),
+            is_learner: true,
+        };
+        self.recorder
+            .member_event("gives its place to", member, new.id.0);
+        let mut machine = Machine::new(self.setup.seed, number, &self.setup.options);
+        machine.joins = true;
+        // Keep the new machine off until its member has been added to the cluster.
+        machine.is_lost = true;
+        self.machines.insert(new.id, machine);
+        self.checks.raft.add(new.id);
+        let index = self.operator.add_replacement(self.setup.seed, member, new);
+        self.schedule_after(RETRY_NS, Event::Replace(index));
+        true
+    }
+
+    /// Takes the next step of the replacement at `index`, and schedules another step unless the
+    /// replacement is complete.
+    pub(super) fn advance_replacement(&mut self, index: usize) -> Result<(), Violation> {
+        let Replacement { old, new, .. } = &self.operator.replacements[index];
+        let (old, new) = (*old, new.clone());
+        let members = self.checks.raft.history.last();
+        if !members.voters.contains(&old) && !self.machines[&old].is_lost {
+            // Shut down the removed member eventually, even if it never learns of its removal.
+            let is_added = members.voters.contains(&new.id);
+            let stream = &mut self.operator.replacements[index].stream;
+            if stream.chance(SWITCHED_OFF_PPM) || is_added {
+                self.switch_off(old);
+            }
+        }
+        // Skip the steps that the leader's automatic policies perform. With the strict
+        // reconfiguration check, a learner cannot join while one of three voters is down, so the
+        // operator must remove that voter first.
+        let policies = self.setup.policies;
+        let can_join_first = !self.setup.strict_reconfig_check || self.checks.voter_count() > 3;
+        let leader_removes = can_join_first
+            && !policies.replace_members_after.is_zero()
+            && self.machines[&old].is_lost;
+        let leader_promotes = leader_removes || !policies.promote_learners_after.is_zero();
+        let members = self.checks.raft.history.last();
+        let is_old_voter = members.voters.contains(&old);
+        let change = if is_old_voter && !leader_removes {
+            Some(MembersChange::Remove(old))
+        } else if members.voters.contains(&new.id) {
+            if !is_old_voter {
+                self.operator.replacements[index].is_done = true;
+                self.count("member replaced");
+                return Ok(());
+            }
+            None
+        } else if members.learners.contains(&new.id) {
+            self.start_joining(new.id);
+            (!leader_promotes).then_some(MembersChange::Promote(new.id))
+        } else {
+            Some(MembersChange::Add(new))
+        };
+        if let Some(change) = change {
+            self.request_member_change(index, change)?;
+        }
+        let pause_ns = self.operator.replacements[index].stream.with_tail(RETRY_NS);
+        self.schedule_after(pause_ns, Event::Replace(index));
+        Ok(())
+    }
+
+    /// Requests new peer URLs for `member`. Some requests reuse the first initial member's URL, to
+    /// exercise the rejection of duplicates.
+    pub(super) fn change_urls(&mut self, member: MemberId) -> Result<(), Violation> {
+        let number = self.now_ns / 1_000 % 1_000_000;
+        let duplicate_url = self.setup.initial_members[0].peer_urls[0].clone();
+        let peer_urls = match number % 4 {
+            0 => vec![duplicate_url],
+            1 => vec![
+                format!("http://10.1.0.{number}:2380"),
+                "http://10.1.1.1:2380".to_owned(),
+            ],
+            _ => vec![format!("http://10.1.0.{number}:2380")],
+        };
+        let running = self.machines.running();
+        if running.is_empty() {
+            return Ok(());
+        }
+        self.count("change of addresses asked for");
+        let target = running[number as usize % running.len()];
+        let change = MembersChange::UpdateUrls { member, peer_urls };
+        self.probe(target, Call::ChangeMembers(change))
+    }
+
+    /// Permanently shuts down a removed member.
+    pub(super) fn switch_off(&mut self, member: MemberId) {
+        self.count("removed member switched off");
+        self.crash(member);
+        self.workload.unpin_probe_watcher(member);
+        self.machines[&member].is_lost = true;
+    }
+
+    /// Starts the process of a new member that has been added to the cluster.
+    fn start_joining(&mut self, member: MemberId) {
+        let machine = &mut self.machines[&member];
+        if machine.joins && std::mem::take(&mut machine.is_lost) {
+            self.schedule_boot(0, member);
+        }
+    }
+
+    fn request_member_change(
+        &mut self,
+        index: usize,
+        change: MembersChange,
+    ) -> Result<(), Violation> {
+        let running = self.machines.running();
+        let target = match change {
+            // Only the leader knows the learner's progress.
+            MembersChange::Promote(_) => self.leader(),
+            _ if running.is_empty() => None,
+            _ => Some(*self.operator.replacements[index].stream.pick(&running)),
+        };
+        let is_change = |open: &PendingRequest| matches!(open.call, Call::ChangeMembers(_));
+        let Some(member) = target.filter(|member| running.contains(member)) else {
+            return Ok(());
+        };
+        let process = self.machines.process(member);
+        if process.pending.values().any(is_change) {
+            return Ok(());
+        }
+        self.count("change of members asked for");
+        self.probe(member, Call::ChangeMembers(change))
+    }
+
+    /// Takes the operator's next step: while NOSPACE is raised, deletes keys or compacts, and
+    /// disarms the alarm once all members have free space.
+    pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
+        let after_ns = self.operator.stream.with_tail(POLL_NS);
+        self.schedule_after(after_ns, Event::OperatorStep);
+        let alarms = self.checks.ledger.model().alarms();
+        let no_space = pb::AlarmType::Nospace as i32;
+        let raised: Vec<_> = alarms.iter().filter(|it| it.alarm == no_space).collect();
+        let members: Vec<_> = match &self.healing.phase {
+            Phase::Converging(round) => round.healed.iter().copied().collect(),
+            _ => self.machines.members(),
+        };
+        let size_of = |member: MemberId| {
+            let process = self.machines[&member].process.as_ref()?;
+            Some((member, process.node.view().size_bytes()))
+        };
+        let running: Vec<_> = members.into_iter().filter_map(size_of).collect();
+        if raised.is_empty() || running.is_empty() {
+            return Ok(());
+        }
+        let quota = self.setup.quota_bytes() as u64;
+        let is_full = running
+            .iter()
+            .any(|(_, size)| size + MIN_FREE_BYTES >= quota);
+        let (target, _) = *self.operator.stream.pick(&running);
+        let alarm = [pb::AlarmType::None, pb::AlarmType::Nospace][usize::from(is_full)];
+        self.submit_as(OPERATOR, target, alarm_call(AlarmAction::Get, 0, alarm))?;
+        if !is_full {
+            self.count("alarm ended by the operator");
+            for alarm in raised {
+                let call = alarm_call(AlarmAction::Deactivate, alarm.member_id, alarm.alarm());
+                self.submit_as(OPERATOR, target, call)?;
+            }
+            return Ok(());
+        }
+        let revision = self.checks.ledger.model().revision();
+        let call = self.operator.free_space(revision);
+        self.submit_as(OPERATOR, target, call)
+    }
+}

@@ -1,0 +1,460 @@
+//! Writes simulation events to the trace and, if the run is being recorded, to the record that
+//! reports and the debugger read. Nothing here affects the run.
+
+use prost::Message as _;
+use quorate_core::boundary::{Response, Write};
+use quorate_core::mvcc::HashKv;
+use quorate_core::types::{MemberId, Ticket};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::raftpb::Message;
+
+use super::checks::Checkers;
+use super::machine::Machine;
+use super::setup::Setup;
+use super::workload::call::{Call, Reply};
+use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
+use super::workload::watcher::Watcher;
+use crate::check::raft::Position;
+use crate::check::show;
+use crate::initial_members::name;
+use crate::network::{Network, NetworkCounts, Sent};
+use crate::plan::{ALTERED, KINDS, LOST_QUORUM};
+use crate::record::history::{MemberState, WatcherState};
+use crate::record::summary::{self, KeyRange};
+use crate::record::{self, EventKind, EventLocation, Operation, Record};
+use crate::trace::{Trace, TraceHash, line};
+
+/// A message is reported as late if it takes this many times the typical latency. Random jitter
+/// alone stays below that.
+const LATE_DELAY_FACTOR: u64 = 10;
+
+/// The writer of a run's trace and record.
+pub(crate) struct Recorder {
+    trace: Trace,
+    /// The timestamp for new events.
+    now_ns: u64,
+}
+
+impl Recorder {
+    /// Starts the trace, and records the initial members and the threshold for late messages.
+    pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
+        record::add(|record| {
+            let members = setup.initial_members.iter();
+            record.members = members.map(|it| (it.id, name(it.id))).collect();
+            record
+                .members
+                .sort_by_key(|(_, name)| (name.len(), name.clone()));
+            record.late_ns = LATE_DELAY_FACTOR * setup.options.network.delay_ns;
+        });
+        Self {
+            trace: Trace::new(verbose),
+            now_ns: 0,
+        }
+    }
+
+    pub(super) fn set_time(&mut self, now_ns: u64) {
+        self.now_ns = now_ns;
+    }
+
+    pub(super) fn events(&self) -> u64 {
+        self.trace.events()
+    }
+
+    pub(super) fn hash(&self) -> TraceHash {
+        self.trace.hash()
+    }
+
+    /// Adds an event to the trace only. See [`Trace::event`].
+    pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
+        self.trace.event(self.now_ns, words, bytes, line);
+    }
+
+    /// Calls `add` with the record, if the run is being recorded.
+    fn record(&self, add: impl FnOnce(&mut Record)) {
+        if self.trace.is_recorded() {
+            record::add(add);
+        }
+    }
+
+    /// Adds an event to the record only.
+    pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
+        self.record(|record| {
+            record.push(self.new_event(location, kind()));
+        });
+    }
+
+    fn new_event(&self, location: EventLocation, kind: EventKind) -> record::Event {
+        record::Event {
+            number: self.trace.events(),
+            at_ns: self.now_ns,
+            place: location,
+            what: kind,
+        }
+    }
+
+    /// Traces and records an event of the whole cluster. `tag` identifies it in the trace hash.
+    pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
+        self.trace(&[tag], &[], || line("all", description, ""));
+        self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
+    }
+
+    /// Traces and records an event at `member`.
+    pub(super) fn member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
+        self.trace_member_event(kind, member, detail);
+        self.event(EventLocation::Member(member), || match kind {
+            "has written" => EventKind::Written(detail),
+            "is rid of" => EventKind::FaultEnds(detail as usize),
+            _ if KINDS.contains(&kind) || [ALTERED, LOST_QUORUM].contains(&kind) => {
+                EventKind::FaultBegins(detail as usize, kind)
+            }
+            _ => EventKind::Happens(kind, detail),
+        });
+    }
+
+    fn trace_member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
+        let add_byte = |sum: u64, byte| sum.wrapping_mul(31) + u64::from(byte);
+        let words = [kind.bytes().fold(0, add_byte), member.0, detail];
+        self.trace(&words, &[], || {
+            let (description, details) = summary::note(kind, detail);
+            line(&name(member), description, details)
+        });
+    }
+
+    /// Traces and records a WAL write that a node has requested.
+    pub(super) fn write(&mut self, member: MemberId, write: &Write) {
+        let entries: u64 = write.entries.iter().map(|entry| entry.index).sum();
+        self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
+        self.record(|record| {
+            let event = self.new_event(EventLocation::Member(member), EventKind::Written(0));
+            record.record_write(write, event);
+        });
+    }
+
+    /// Traces a Raft message that has been passed to the network.
+    pub(super) fn trace_send(
+        &mut self,
+        from: MemberId,
+        to: MemberId,
+        message: &Message,
+        sent: &Sent,
+    ) {
+        let count = u64::from(sent.first.is_some()) + u64::from(sent.again.is_some());
+        let words = [2, from.0, to.0, count];
+        let bytes = sent.first.as_ref().map_or(&[][..], |it| &it.bytes);
+        self.trace(&words, bytes, || {
+            let kind = message.kind().map(|kind| kind.as_str_name());
+            let rejected = if message.reject { " rejected" } else { "" };
+            let suffix = match count {
+                0 => " (dropped)",
+                1 => "",
+                _ => " (duplicated)",
+            };
+            let content = format!(
+                "{} term {} index {} commit {} entries {}{rejected}{suffix}",
+                kind.unwrap_or("?"),
+                message.term,
+                message.index,
+                message.commit,
+                message.entries.len(),
+            );
+            line(&name(from), format_args!("sends to {}", name(to)), content)
+        });
+    }
+
+    /// Records a sent message. `before` holds the network counters from before the send, which
+    /// reveal whether it was dropped.
+    pub(super) fn sent(
+        &self,
+        (from, to): (MemberId, MemberId),
+        message: &Message,
+        network: &Network,
+        before: NetworkCounts,
+    ) {
+        self.record(|record| {
+            let link = (from, to, network.sent(from, to));
+            let event = self.new_event(EventLocation::Member(from), EventKind::Sends(0));
+            record.record_sent(link, message, event, drop_reason(before, network.counts()));
+        });
+    }
+
+    /// Records that a message arrived or was dropped, given the network counters from before and
+    /// after the delivery attempt.
+    pub(super) fn arrival(
+        &self,
+        (from, to, number): (MemberId, MemberId, u64),
+        (before, after): (NetworkCounts, NetworkCounts),
+        is_up: bool,
+    ) {
+        if after.held > before.held {
+            return;
+        }
+        self.record(|record| {
+            let lost = drop_reason(before, after).or((!is_up).then_some("the receiver is down"));
+            let event = self.new_event(EventLocation::Member(to), EventKind::Hears(0));
+            record.record_arrival((from, to, number), event, lost);
+        });
+    }
+
+    /// Traces a node step that ended at `position` and produced `outputs` outputs.
+    pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
+        let Position {
+            term,
+            committed,
+            applied,
+            leads,
+        } = position;
+        let (role, outputs) = (u64::from(leads), outputs as u64);
+        let words = [1, member.0, term, committed, applied, role, outputs];
+        self.trace(&words, &[], || {
+            let role = if leads { " (leader)" } else { "" };
+            let state = format!("term {term} commit {committed} applied {applied}{role}");
+            line(&name(member), "step", state)
+        });
+    }
+
+    /// Records the state of the member and the cluster after a node step.
+    pub(super) fn node_step(
+        &self,
+        machine: &Machine,
+        checks: &Checkers,
+        before: Position,
+        has_bit_rot: bool,
+    ) {
+        if !self.trace.is_recorded() {
+            return;
+        }
+        let process = machine.process();
+        let member = process.member;
+        let position = checks.raft.position(member);
+        if position != before {
+            let position = record::Position {
+                term: position.term,
+                committed: position.committed,
+                applied: position.applied,
+                leads: position.leads,
+            };
+            self.event(EventLocation::Member(member), || EventKind::Moves(position));
+        }
+
+        let (status, view) = (process.node.status(), process.node.view());
+        let shadow = checks.raft.shadow(member);
+        let state = MemberState {
+            term: position.term,
+            vote: Some(MemberId(shadow.hard_state.vote)).filter(|it| it.0 != 0),
+            leads: position.leads,
+            is_learner: status.is_learner,
+            leader: status.leader,
+            committed: position.committed,
+            applied: position.applied,
+            last: shadow.memory.last(),
+            durable: shadow.durable.last(),
+            image: machine.checkpoint_index,
+            checkpoints: machine.checkpoints,
+            snapshots: machine.snapshots,
+            revision: view.revision().0,
+            compacted: view.compact_revision().0,
+            voters: process.node.conf_state().voters.len() as u64,
+        };
+        record::add(|record| {
+            let now = record.now();
+            record.add_member(member, || name(member));
+            for index in before.committed + 1..=position.committed {
+                if let Some((revision, _)) = checks.ledger.revisions_at(index) {
+                    record.revisions.entry(revision).or_insert(index);
+                }
+            }
+            let model = checks.ledger.model();
+            let cluster = MemberState {
+                committed: checks.ledger.last(),
+                revision: model.revision(),
+                compacted: model.compacted(),
+                voters: checks.raft.history.last().voters.len() as u64,
+                ..MemberState::default()
+            };
+            record.histories.cluster.set(now, (), Some(cluster));
+            let is_new = record.histories.members.at(&member, now).is_none();
+            // Skip a member with bit rot: reading its values could make it exit, so recording would
+            // change the run.
+            if (is_new || position.applied != before.applied) && !has_bit_rot {
+                record.record_content(member, &process.node);
+            }
+            record.histories.members.set(now, member, Some(state));
+        });
+    }
+
+    /// Records that the member's process has exited.
+    pub(super) fn exit(&self, member: MemberId) {
+        self.record(|record| record.histories.members.set(record.now(), member, None));
+    }
+
+    /// Records that a client has started an operation.
+    pub(super) fn operation_start(&self, id: OperationId, member: MemberId, call: &Call) {
+        self.record(|record| {
+            self.begin_operation(record, id, member, call);
+        });
+    }
+
+    fn begin_operation(
+        &self,
+        record: &mut Record,
+        id: OperationId,
+        member: MemberId,
+        call: &Call,
+    ) -> usize {
+        let origin = client_location(id.client);
+        let event = self.new_event(origin, EventKind::Begins(0));
+        let operation = Operation::new(origin, member, call.describe());
+        record.begin_operation(id.number, event, operation)
+    }
+
+    /// Traces and records that a request has reached a member. For probes and operator requests,
+    /// this also starts the operation.
+    pub(super) fn request(
+        &mut self,
+        id: OperationId,
+        member: MemberId,
+        call: &Call,
+        digest: &[u8],
+    ) {
+        self.trace(&[4, member.0, id.client as u64, id.number], digest, || {
+            let event = format!("request from {}", client_name(id.client));
+            line(&name(member), event, call)
+        });
+        self.record(|record| {
+            let known = match client_location(id.client) {
+                origin @ EventLocation::Client(_) => record.operation(origin, id.number),
+                _ => None,
+            };
+            let index = known.unwrap_or_else(|| self.begin_operation(record, id, member, call));
+            let event = self.new_event(EventLocation::Member(member), EventKind::Asked(index));
+            record.operations[index].asked = Some(record.push(event));
+            record.operations[index].member = member;
+        });
+    }
+
+    /// Records an operation's request ID, which identifies it in the Raft log.
+    pub(super) fn ticket(&self, id: OperationId, ticket: Ticket) {
+        self.record(|record| record.set_ticket(client_location(id.client), id.number, ticket.0));
+    }
+
+    /// Traces and records a member's response to a request.
+    pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
+        let words = [5, member.0, ticket.0, u64::from(result.is_ok())];
+        self.trace(&words, &digest(result), || {
+            let details = format!("request {:x}: {}", ticket.0, show::outcome(result));
+            line(&name(member), "responds", details)
+        });
+        self.record(|record| {
+            if let Some(index) = record.by_ticket(ticket.0) {
+                let event =
+                    self.new_event(EventLocation::Member(member), EventKind::Answers(index));
+                record.operations[index].answered = Some(record.push(event));
+                record.operations[index].said = Some(match result {
+                    Ok(response) => summary::response(response),
+                    Err(error) => format!("error: {error}"),
+                });
+            }
+        });
+    }
+
+    /// Records that a client has received a result or timed out.
+    pub(super) fn operation_end(&self, id: OperationId, outcome: &ClientResult<'_>) {
+        self.record(|record| {
+            let origin = client_location(id.client);
+            if let Some(index) = record.operation(origin, id.number) {
+                let event = self.new_event(origin, EventKind::Ends(index));
+                record.operations[index].ended = Some(record.push(event));
+                record.operations[index].answer = match outcome {
+                    ClientResult::Response(response) => Some(summary::response(response)),
+                    ClientResult::Read(response) => Some(summary::range_response(response)),
+                    ClientResult::Failed => None,
+                };
+            }
+        });
+    }
+
+    /// Traces and records a watch response that `member` has sent to a watcher.
+    pub(super) fn watch_response(
+        &mut self,
+        member: MemberId,
+        number: usize,
+        response: &pb::WatchResponse,
+    ) {
+        let words = [6, member.0, number as u64];
+        self.trace(&words, &response.encode_to_vec(), || {
+            let (id, text) = (response.watch_id, summary::watch(response).text);
+            let event = format!("notifies watcher {number}");
+            line(&name(member), event, format!("watch {id}: {text}"))
+        });
+        self.event(EventLocation::Watcher(number), || {
+            EventKind::Told(record::WatchDelivery::new(number, response))
+        });
+    }
+
+    /// Records a watcher's current member and the next revision of each of its watches.
+    pub(super) fn watcher_state(&self, number: usize, watcher: &Watcher) {
+        self.record(|record| {
+            let state = watcher.connection.map(|(member, _)| {
+                let watches = watcher.watches.iter().map(|watch| {
+                    let span = KeyRange::new(&watch.key, &watch.range_end);
+                    format!("{span} from revision {}", watch.next)
+                });
+                let follows = watches.collect();
+                WatcherState { member, follows }
+            });
+            record.histories.watchers.set(record.now(), number, state);
+        });
+    }
+
+    /// Traces a hash that `member` has computed. `tag` identifies its purpose in the trace hash.
+    pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
+        let words = [tag, member.0, u64::from(hash.hash)];
+        self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));
+    }
+}
+
+/// Returns why a message was dropped, judging by the network counter that grew.
+fn drop_reason(before: NetworkCounts, now: NetworkCounts) -> Option<&'static str> {
+    let reasons = [
+        (before.lost, now.lost, "dropped by the network"),
+        (
+            before.lost_on_bad_link,
+            now.lost_on_bad_link,
+            "dropped by a lossy link",
+        ),
+        (before.cut, now.cut, "dropped by a partition"),
+        (before.refused, now.refused, "the send queue is full"),
+        (before.reset, now.reset, "the connection was reset"),
+    ];
+    let grown = reasons.into_iter().find(|(before, now, _)| now > before);
+    grown.map(|(.., reason)| reason)
+}
+
+fn client_location(client: usize) -> EventLocation {
+    match client {
+        PROBE => EventLocation::Judge,
+        OPERATOR => EventLocation::Operator,
+        _ => EventLocation::Client(client),
+    }
+}
+
+/// Returns the client's name in the trace.
+fn client_name(client: usize) -> String {
+    match client {
+        PROBE => "checker".to_owned(),
+        OPERATOR => "the operator".to_owned(),
+        _ => format!("client {client}"),
+    }
+}
+
+/// Encodes a response as bytes for the trace hash.
+fn digest(result: &Reply) -> Vec<u8> {
+    match result {
+        Ok(Response::Put(response)) => response.encode_to_vec(),
+        Ok(Response::DeleteRange(response)) => response.encode_to_vec(),
+        Ok(Response::Txn(response)) => response.encode_to_vec(),
+        Ok(Response::ReadReady) => Vec::new(),
+        Ok(Response::Image(job)) => job.index().0.to_be_bytes().to_vec(),
+        rest => format!("{rest:?}").into_bytes(),
+    }
+}

@@ -1,0 +1,314 @@
+//! The path of a client request: from the client to a member's node, and back as a response.
+//!
+//! A client that times out does not learn the outcome of its operation. The checkers still do.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_core::auth::Identity;
+use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::request::{LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
+use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+
+use super::World;
+use super::event::Event;
+use super::machine::PendingRequest;
+use super::workload::call::{Call, Reply, alarm_call};
+use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
+use crate::check::{Violation, contract};
+use crate::load::Work;
+
+/// The `expect` message for a probe whose submission runs no check that can fail.
+pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a property";
+
+impl World {
+    pub(super) fn start_client_operation(&mut self, number: usize) {
+        if !self.healing.is_injecting_faults() {
+            return;
+        }
+        self.count("operation");
+        let (members, leader) = (self.machines.members(), self.leader());
+        let client = &mut self.workload.clients[number];
+        let (member, call) = client.start_operation(self.now_ns, members, leader);
+        let operation = client.operation;
+        let timeout_ns = client.stream.with_tail(self.setup.request_timeout_ns());
+        let latency_ns = client.stream.with_tail(200_000);
+        if client.group.work == Work::Register {
+            self.checks
+                .history_invoke(self.now_ns, client.number, &call);
+        }
+        self.recorder
+            .operation_start(client.operation_id(), member, &call);
+        self.schedule_after(latency_ns, Event::RequestArrives(number, operation));
+        self.schedule_after(timeout_ns, Event::ClientTimesOut(number, operation));
+    }
+
+    /// Delivers a client's request to its member. The operation fails if the member is not running.
+    pub(super) fn on_request_arrival(
+        &mut self,
+        number: usize,
+        operation: u64,
+    ) -> Result<(), Violation> {
+        let client = &self.workload.clients[number];
+        let Some((member, call)) = client.awaited(operation).cloned() else {
+            return Ok(());
+        };
+        let member = match call {
+            Call::Renew(_) | Call::TimeToLive(_) => self.forward_to_leader(member),
+            _ => Some(member),
+        };
+        let member = member.filter(|member| self.machines.is_running(*member));
+        match member {
+            Some(member) => self.submit(member, client.operation_id(), call),
+            None => self.finish_client_operation(number, &call, &ClientResult::Failed),
+        }
+    }
+
+    /// Returns the leader to which `member` forwards a leader-only request, as the server does.
+    /// Returns `None` if the member is down, knows no leader or cannot reach it.
+    fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
+        let process = self.machines[&member].process.as_ref()?;
+        let leader = process.node.status().leader?;
+        self.network.is_linked(member, leader).then_some(leader)
+    }
+
+    pub(super) fn on_client_timeout(
+        &mut self,
+        number: usize,
+        operation: u64,
+    ) -> Result<(), Violation> {
+        let Some((_, call)) = self.workload.clients[number].awaited(operation).cloned() else {
+            return Ok(());
+        };
+        self.count("operation abandoned");
+        self.finish_client_operation(number, &call, &ClientResult::Failed)
+    }
+
+    /// Passes an operation's result to the client and schedules its next operation.
+    fn finish_client_operation(
+        &mut self,
+        number: usize,
+        call: &Call,
+        result: &ClientResult<'_>,
+    ) -> Result<(), Violation> {
+        let Some(client) = self.workload.clients.get_mut(number) else {
+            return Ok(()); // Probes and the operator have no client state.
+        };
+        client.current = None;
+        self.checks
+            .history_complete(self.now_ns, client.number, result);
+        self.recorder.operation_end(client.operation_id(), result);
+        let claim = client.on_result(self.now_ns, call, result);
+        let think_time_ns = client.think_time_ns();
+        self.schedule_after(think_time_ns, Event::ClientStarts(number));
+        if let Some(claim) = claim {
+            let client = number as u64;
+            self.checks
+                .on_lock_acquired(&self.machines, client, &claim)?;
+        }
+        Ok(())
+    }
+
+    /// Submits one of the simulator's own requests to a running member.
+    pub(super) fn probe(&mut self, member: MemberId, call: Call) -> Result<(), Violation> {
+        self.submit_as(PROBE, member, call)
+    }
+
+    /// Submits a request from the pseudo client `PROBE` or `OPERATOR` to a running member.
+    pub(super) fn submit_as(
+        &mut self,
+        client: usize,
+        member: MemberId,
+        call: Call,
+    ) -> Result<(), Violation> {
+        let number = self.now_ns;
+        self.submit(member, OperationId { client, number }, call)
+    }
+
+    /// Submits a request to a running member. Local reads are served immediately; other requests go
+    /// to the node's inbox.
+    fn submit(&mut self, member: MemberId, id: OperationId, call: Call) -> Result<(), Violation> {
+        let (client, operation) = (id.client, id.number);
+        let mut encoded = call.digest();
+        self.recorder.request(id, member, &call, &encoded);
+        if call.is_local() {
+            return self.local_read(member, client, &call);
+        }
+        if client != OPERATOR && self.reject_over_quota(member, &call)? {
+            return self.finish_client_operation(client, &call, &ClientResult::Failed);
+        }
+        let identity = self.identity(member, client);
+        self.checks.track_lease_call(self.now_ns, &call);
+        let leader = self.leader();
+        let process = self.machines.process_mut(member);
+        let size_bytes = match self.setup.has_quota() {
+            true => process.node.view().size_bytes(),
+            false => 0,
+        };
+        let ticket = Ticket(process.ids.take());
+        let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
+        contract::check_id(facts, ledger, member, ticket.0, &process.recovered_entries)?;
+        let request = match &call {
+            Call::Propose(_) => {
+                // Concatenated protobuf messages merge, and the header is the last field, so
+                // appending it gives the same bytes as encoding the whole request.
+                let header = pb::RequestHeader {
+                    id: ticket.0,
+                    username: identity.user.clone(),
+                    auth_revision: identity.revision,
+                };
+                let rest = pb::InternalRaftRequest {
+                    header: Some(header),
+                    ..pb::InternalRaftRequest::default()
+                };
+                rest.encode(&mut encoded)
+                    .expect("encoding into a Vec cannot fail");
+                Request::Propose(Bytes::from(encoded))
+            }
+            Call::Read(_) | Call::SerializableRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
+            Call::Renew(id) => Request::LeaseRenew(LeaseId(*id)),
+            Call::TimeToLive(id) => Request::LeaseTimeToLive {
+                id: LeaseId(*id),
+                keys: true,
+            },
+            Call::Leases => Request::LeaseLeases,
+            Call::Permit(lease, writes) => Request::PermitLease {
+                who: identity.clone(),
+                id: lease.map(LeaseId),
+                writes: *writes,
+            },
+            Call::Checkpoint => Request::Checkpoint,
+            Call::Backup => Request::Image,
+            Call::ChangeMembers(change) => Request::ChangeMembers(change.clone()),
+            Call::Transfer => {
+                Request::TransferLeader(leader.filter(|_| operation.is_multiple_of(2)))
+            }
+        };
+        let position = self.checks.raft.position(member);
+        let open = PendingRequest {
+            client,
+            operation,
+            call,
+            commit_at_arrival: self.checks.ledger.last(),
+            identity,
+            latest_leader_term: self.checks.raft.newest_leader_term(),
+            own_leader_term: position.leads.then_some(position.term),
+            arrived_ns: self.now_ns,
+            handled_at: Time(0),
+            size_bytes,
+            expected_rejection: None,
+        };
+        process.pending.insert(ticket, open);
+        self.recorder.ticket(id, ticket);
+        self.push_input(member, Input::Request { ticket, request });
+        Ok(())
+    }
+
+    /// Returns the identity that `member` assigns to the client's request.
+    fn identity(&self, member: MemberId, client: usize) -> Identity {
+        if !self.setup.options.load.has_auth() {
+            return Identity::default();
+        }
+        let process = self.machines.process(member);
+        self.workload.identity(process, client)
+    }
+
+    /// Serves a read from the member's local store, and passes the result to the client.
+    fn local_read(
+        &mut self,
+        member: MemberId,
+        client: usize,
+        call: &Call,
+    ) -> Result<(), Violation> {
+        let identity = self.identity(member, client);
+        let machine = &mut self.machines[&member];
+        let mut result = None;
+        if !machine.is_paused && self.checks.may_read(machine.process(), &identity, call)? {
+            let process = machine.process_mut();
+            let revision = process.node.view().revision().0;
+            let last_read_revision = std::mem::replace(&mut process.last_read_revision, revision);
+            result = self.checks.local_read(process, call, last_read_revision)?;
+        }
+        self.finish_client_operation(client, call, &result.as_ref().into())
+    }
+
+    /// Applies the server's quota check before a proposal. If the request does not fit, raises
+    /// NOSPACE and returns `true`.
+    fn reject_over_quota(&mut self, member: MemberId, call: &Call) -> Result<bool, Violation> {
+        let Call::Propose(request) = call else {
+            return Ok(false);
+        };
+        if !self.setup.has_quota() || self.checks.is_quota_bypassed {
+            return Ok(false);
+        }
+        let size_bytes = self.machines.process(member).node.view().size_bytes();
+        if fits_quota(size_bytes, cost_bytes(request), self.setup.quota_bytes()) {
+            return Ok(false);
+        }
+        self.count("refused: over the quota");
+        let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);
+        self.submit_as(OPERATOR, member, raise)?;
+        Ok(true)
+    }
+
+    /// Checks a member's response and delivers it to the client, if the client is still waiting.
+    pub(super) fn on_reply(
+        &mut self,
+        member: MemberId,
+        ticket: Ticket,
+        result: Reply,
+    ) -> Result<(), Violation> {
+        self.recorder.response(member, ticket, &result);
+        let open = self.machines.process_mut(member).pending.remove(&ticket);
+        let open = self.checks.match_response(member, ticket, open, &result)?;
+        let is_fault_free =
+            self.healing.is_injecting_faults() && self.setup.options.is_fault_free();
+        let (checks, machine) = (&mut self.checks, &self.machines[&member]);
+        checks.check_response(self.now_ns, machine, &open, &result, is_fault_free)?;
+        self.healing
+            .track_corruption_probe(member, &open.call, &result);
+        let process = machine.process();
+        let mut client_result = result
+            .as_ref()
+            .map_or(ClientResult::Failed, ClientResult::Response);
+        let mut read_result = None;
+        match (&open.call, &result) {
+            (Call::Propose(request), _) => {
+                checks.check_write_result(process, ticket, &open, request, &result)?;
+                if result.is_ok() {
+                    self.healing.count_served(member, true);
+                }
+            }
+            (Call::Read(_) | Call::ReadTxn(_), Ok(_)) => {
+                if checks.may_read(process, &open.identity, &open.call)? {
+                    read_result = checks.linearizable_read(process, &open)?;
+                    self.healing.count_served(member, false);
+                }
+                client_result = read_result.as_ref().into();
+            }
+            (Call::Leases | Call::TimeToLive(_), _) => {
+                checks.check_lease_query(self.now_ns, process, &open, &result)?
+            }
+            (&Call::Permit(lease, writes), _) => {
+                checks.check_lease_permission(process, &open.identity, (lease, writes), &result)?
+            }
+            (_, Ok(Response::Image(job))) => self.begin_backup(member, job.clone()),
+            _ => {}
+        }
+        let client = self.workload.clients.get(open.client);
+        if client.is_some_and(|client| client.awaited(open.operation).is_some()) {
+            return self.finish_client_operation(open.client, &open.call, &client_result);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of bytes that the server's quota check charges for `request`.
+fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
+    if request.lease_grant.is_some() {
+        return LEASE_GRANT_BYTES;
+    }
+    let put = request.put.as_ref().map_or(0, put_cost_bytes);
+    put + request.txn.as_ref().map_or(0, txn_cost_bytes)
+}

@@ -1,0 +1,136 @@
+//! The settings of a run, and the member configuration that follows from them.
+
+use quorate_core::boundary::{Config, RequestIds};
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::member::cluster_id;
+use quorate_core::mvcc::Store;
+use quorate_core::node::Recovered;
+use quorate_core::policy::Policies;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::{lease, wal};
+
+use super::machine::Machine;
+use crate::options::Options;
+use crate::random::{Purpose, Stream, mix};
+
+/// The fraction of runs that enable the strict reconfiguration check (the server's default), in
+/// parts per million.
+const STRICT_RECONFIG_PPM: u32 = 600_000;
+
+/// The settings of a run.
+#[derive(Clone)]
+pub(crate) struct Setup {
+    pub(super) seed: u64,
+    pub(super) options: Options,
+    pub(super) policies: Policies,
+    pub(super) cluster: ClusterId,
+    /// The initial cluster configuration, which every initial member starts with.
+    pub(super) initial_members: Vec<MemberRecord>,
+    /// Whether leaders checkpoint the remaining TTL of long leases in the Raft log.
+    pub(super) lease_checkpoints: bool,
+    /// Whether members reject a membership change if too few members are connected.
+    pub(super) strict_reconfig_check: bool,
+}
+
+impl Setup {
+    pub(super) fn new(
+        seed: u64,
+        options: Options,
+        initial_members: Vec<MemberRecord>,
+        lease_checkpoints: bool,
+    ) -> Self {
+        let ids: Vec<_> = initial_members.iter().map(|member| member.id).collect();
+        let strict_reconfig_check =
+            Stream::new(seed, Purpose::Options, 3).chance(STRICT_RECONFIG_PPM);
+        Self {
+            seed,
+            options,
+            policies: Policies::default(),
+            cluster: cluster_id(&ids),
+            initial_members,
+            lease_checkpoints,
+            strict_reconfig_check,
+        }
+    }
+
+    pub(super) fn election_ns(&self) -> u64 {
+        self.options.election().as_nanos() as u64
+    }
+
+    pub(super) fn request_timeout_ns(&self) -> u64 {
+        self.options.request_timeout.as_nanos() as u64
+    }
+
+    /// Returns the time that a healed cluster gets for each phase of its recovery.
+    pub(super) fn convergence_timeout_ns(&self) -> u64 {
+        30_000_000_000 + 30 * self.election_ns() + 4 * self.request_timeout_ns()
+    }
+
+    /// Returns whether the log up to `index` holds all entries that add the initial members.
+    pub(super) fn is_bootstrapped_at(&self, index: u64) -> bool {
+        index >= self.options.members
+    }
+
+    pub(super) fn has_quota(&self) -> bool {
+        self.options.quota_room_bytes.is_some()
+    }
+
+    /// Returns the quota that members are configured with, in bytes, or -1 for no quota.
+    pub(super) fn quota_bytes(&self) -> i64 {
+        let empty_bytes = Store::new().size_bytes();
+        let free_bytes = self.options.quota_room_bytes;
+        free_bytes.map_or(-1, |free_bytes| (empty_bytes + free_bytes) as i64)
+    }
+
+    pub(super) fn wal_options(&self) -> wal::Options {
+        wal::Options {
+            segment_bytes: self.options.storage.segment_bytes,
+            ..wal::Options::default()
+        }
+    }
+
+    pub(super) fn lease_config(&self) -> lease::Config {
+        let options = &self.options;
+        lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
+    }
+
+    /// Returns the state of a member without any log entries: empty if it joins an existing
+    /// cluster, otherwise the initial membership.
+    pub(super) fn initial_state(&self, machine: &Machine) -> Recovered {
+        if machine.joins {
+            return Recovered::joining(self.lease_config());
+        }
+        Recovered::fresh(&self.initial_members, self.lease_config())
+    }
+
+    pub(super) fn node_config(
+        &self,
+        member: MemberId,
+        machine: &Machine,
+        ids_begin_ms: u64,
+    ) -> Config {
+        let storage = &self.options.storage;
+        Config {
+            member,
+            cluster: self.cluster,
+            seed: mix(self.seed ^ mix(machine.number ^ machine.incarnation << 8)),
+            tick: self.options.tick,
+            election_ticks: self.options.election_ticks,
+            pre_vote: self.options.pre_vote,
+            request_bytes_max: 1 << 20,
+            quota_bytes: self.quota_bytes(),
+            learners_max: 1,
+            corrupt_check_interval: self.options.comparisons.everything,
+            compact_hash_check_interval: self.options.comparisons.compactions,
+            strict_reconfig_check: self.strict_reconfig_check,
+            lease_checkpoint: self.lease_checkpoints,
+            checkpoint_bytes_min: storage.checkpoint_bytes_min,
+            log_bytes_in_memory_max: storage.log_bytes_in_memory_max,
+            append_bytes_max: storage.append_bytes_max,
+            request_timeout: self.options.request_timeout,
+            name: format!("m{}", machine.number),
+            client_urls: vec![format!("http://10.0.0.{}:2379", machine.number)],
+            request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
+        }
+    }
+}

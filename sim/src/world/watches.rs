@@ -1,0 +1,164 @@
+//! The path of a watch: connects watchers to members' watch hubs and delivers the responses.
+
+use quorate_core::types::MemberId;
+use quorate_core::watch::StreamId;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+
+use super::World;
+use super::event::{Event, ProcessEvent};
+use super::workload::watcher::watcher_on;
+use crate::check::watch::WatchOutcome;
+use crate::check::{Violation, show};
+
+/// The maximum number of responses that a watcher reads in one event, before the member does other
+/// work.
+const RESPONSES_PER_READ: usize = 8;
+
+impl World {
+    pub(super) fn watcher_connects(&mut self, number: usize) {
+        let (members, leader) = (self.machines.members(), self.leader());
+        let watcher = &mut self.workload.watchers[number];
+        if watcher.connection.is_some() {
+            return;
+        }
+        let member = watcher.choose_member(number, members, leader);
+        let retry_ns = watcher.stream.with_tail(100_000_000);
+        let machine = &mut self.machines[&member];
+        let Some(process) = machine.process.as_mut().filter(|_| !machine.is_paused) else {
+            return self.schedule_after(retry_ns, Event::WatcherConnects(number));
+        };
+        let (start, revision) = (watcher.start, process.node.view().revision().0);
+        watcher.connect(number, process, machine.clock.read(self.now_ns));
+        let next = watcher.watches[0].next;
+        self.checks.coverage.on_watch(start, next, revision);
+        self.recorder
+            .member_event("is watched", member, next as u64);
+        self.recorder.watcher_state(number, watcher);
+        self.wake(member);
+    }
+
+    /// Resets a watcher's connection state and schedules a reconnect.
+    pub(super) fn on_watcher_disconnected(&mut self, number: usize) {
+        let watcher = &mut self.workload.watchers[number];
+        watcher.disconnect();
+        let after_ns = watcher.stream.with_tail(100_000_000);
+        self.recorder.watcher_state(number, watcher);
+        self.schedule_after(after_ns, Event::WatcherConnects(number));
+    }
+
+    /// Advances the member's watch hub after a node step, and schedules a read for each stream that
+    /// has responses ready.
+    pub(super) fn serve_watches(&mut self, member: MemberId, advanced: bool) {
+        let machine = &mut self.machines[&member];
+        let now = machine.clock.read(self.now_ns);
+        let process = machine.process_mut();
+        if advanced || process.hub.deadline() <= now {
+            process.hub.advance(now, &process.node.view());
+        }
+        let ready = process.hub.ready();
+        let watchers = ready.iter().filter_map(|it| process.streams.get(it));
+        for number in watchers.copied().collect::<Vec<_>>() {
+            self.schedule_watch_read(member, number);
+        }
+    }
+
+    fn schedule_watch_read(&mut self, member: MemberId, number: usize) {
+        let watcher = &mut self.workload.watchers[number];
+        let pause_ns = match self.healing.is_injecting_faults() {
+            true => watcher.think_ns,
+            false => 1_000_000,
+        };
+        if !std::mem::replace(&mut watcher.is_read_scheduled, true) {
+            let at_ns = self.now_ns + watcher.stream.with_tail(pause_ns);
+            self.schedule_in_process(at_ns, member, ProcessEvent::ReadWatchStream(number));
+        }
+    }
+
+    /// Reads and checks up to `RESPONSES_PER_READ` responses from the watcher's stream.
+    pub(super) fn read_watch_stream(
+        &mut self,
+        member: MemberId,
+        number: usize,
+    ) -> Result<(), Violation> {
+        self.workload.watchers[number].is_read_scheduled = false;
+        for _ in 0..RESPONSES_PER_READ {
+            let watcher = &mut self.workload.watchers[number];
+            let Some(stream) = watcher.stream_on(member) else {
+                return Ok(());
+            };
+            let process = self.machines.process_mut(member);
+            let view = process.node.view();
+            let Some(response) = process.hub.next(stream, &view) else {
+                // The hub scans long histories in slices, so the stream may become ready again
+                // immediately.
+                self.wake(member);
+                self.maybe_churn_watcher(member, number);
+                return Ok(());
+            };
+            self.recorder.watch_response(member, number, &response);
+            watcher.events += response.events.len() as u64;
+            if self.checks.corruption.any_altered() {
+                continue; // The events may come from corrupted data, so skip the checks.
+            }
+            let bytes_max = self.setup.options.load.watch_response_bytes_max;
+            let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
+            let status = watcher.on_response(facts, ledger, &response, bytes_max);
+            let status = status.map_err(|it| it.with_context(&watcher_on(number, member)))?;
+            self.recorder.watcher_state(number, watcher);
+            match status {
+                WatchOutcome::Going => {}
+                WatchOutcome::Compacted(_) => {
+                    self.count("watch compacted");
+                    self.reconnect(member, stream, number);
+                }
+                WatchOutcome::Cancelled => {
+                    let detail = format!(
+                        "{} unexpectedly canceled a watch of watcher {number}, with the reason {}",
+                        show::member(member),
+                        show::quoted(response.cancel_reason.as_bytes())
+                    );
+                    return Err(Violation::new("watch.delivery", detail));
+                }
+            }
+        }
+        if !self.maybe_churn_watcher(member, number) {
+            self.schedule_watch_read(member, number);
+        }
+        Ok(())
+    }
+
+    /// Randomly makes a watcher request progress or reconnect. Returns whether the watcher is no
+    /// longer connected to `member`.
+    fn maybe_churn_watcher(&mut self, member: MemberId, number: usize) -> bool {
+        let watcher = &mut self.workload.watchers[number];
+        let Some(stream) = watcher.stream_on(member) else {
+            return true;
+        };
+        if !self.healing.is_injecting_faults() || !watcher.stream.chance(watcher.churn_ppm) {
+            return false;
+        }
+        if watcher.stream.chance(300_000) {
+            self.count("watcher left");
+            self.reconnect(member, stream, number);
+            return true;
+        }
+        let machine = &mut self.machines[&member];
+        let now = machine.clock.read(self.now_ns);
+        let process = machine.process_mut();
+        let view = process.node.view();
+        let request = pb::WatchRequest {
+            request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
+        };
+        process.hub.handle(now, stream, request, &view);
+        self.count("progress asked for");
+        false
+    }
+
+    fn reconnect(&mut self, member: MemberId, stream: StreamId, number: usize) {
+        let process = self.machines.process_mut(member);
+        process.hub.close(stream);
+        process.streams.remove(&stream);
+        self.on_watcher_disconnected(number);
+    }
+}

@@ -1,0 +1,177 @@
+//! Simulated closed-loop clients: each sends one request at a time to some member and waits for the
+//! response or a timeout.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_core::boundary::Response;
+use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb as pb;
+
+use super::call::Call;
+use super::sessions::Session;
+use crate::check::lock::LockAcquisition;
+use crate::load::Group;
+use crate::random::{Purpose, Stream};
+
+/// The pseudo client index for the simulator's own requests, such as liveness probes.
+pub(crate) const PROBE: usize = usize::MAX;
+/// The pseudo client index for the operator's requests.
+pub(crate) const OPERATOR: usize = usize::MAX - 1;
+
+/// Identifies an operation by its client's index and the client's sequence number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OperationId {
+    pub(crate) client: usize,
+    pub(crate) number: u64,
+}
+
+/// The state of one simulated client.
+pub(crate) struct Client {
+    pub(crate) number: u64,
+    pub(crate) stream: Stream,
+    /// The workload group that configures this client.
+    pub(crate) group: Group,
+    /// The sequence number of the client's latest operation.
+    pub(crate) operation: u64,
+    /// The operation in progress and the member that it was sent to.
+    pub(crate) current: Option<(MemberId, Call)>,
+    /// The highest revision that the client has seen.
+    pub(crate) revision_seen: i64,
+    /// The last mod revision that the client saw for each key.
+    pub(crate) mod_revisions: BTreeMap<Bytes, i64>,
+    /// The IDs of all leases that the client has requested, whether or not they were granted or
+    /// still exist.
+    pub(crate) leases: Vec<i64>,
+    /// The key that the client has just read and will compare-and-swap next.
+    pub(crate) cas_key: Option<Bytes>,
+    /// The user that the client acts as in an auth workload.
+    pub(crate) user: &'static str,
+    /// The client's session, in a lease, lock or election workload.
+    pub(crate) session: Option<Session>,
+}
+
+/// The result of an operation, as the client sees it.
+#[derive(Debug)]
+pub(crate) enum ClientResult<'a> {
+    /// A successful response to any request other than a range read.
+    Response(&'a Response),
+    /// A successful response to a range read.
+    Read(&'a pb::RangeResponse),
+    /// The operation failed or timed out.
+    Failed,
+}
+
+/// The response to a successful range read or read-only transaction.
+#[derive(Debug)]
+pub(crate) enum ReadResult {
+    Range(pb::RangeResponse),
+    Txn(Response),
+}
+
+impl<'a> From<Option<&'a ReadResult>> for ClientResult<'a> {
+    fn from(result: Option<&'a ReadResult>) -> Self {
+        match result {
+            Some(ReadResult::Range(response)) => Self::Read(response),
+            Some(ReadResult::Txn(response)) => Self::Response(response),
+            None => Self::Failed,
+        }
+    }
+}
+
+impl Client {
+    pub(crate) fn new(seed: u64, number: u64, group: &Group) -> Self {
+        Self {
+            number,
+            stream: Stream::new(seed, Purpose::Client, number),
+            group: group.clone(),
+            operation: 0,
+            current: None,
+            revision_seen: 1,
+            mod_revisions: BTreeMap::new(),
+            leases: Vec::new(),
+            cas_key: None,
+            user: "",
+            session: Session::new(number, &group.work),
+        }
+    }
+
+    pub(crate) fn think_time_ns(&mut self) -> u64 {
+        self.stream.with_tail(self.group.think_ns)
+    }
+
+    /// Starts the next operation. Returns the member that it is sent to, and the call.
+    pub(crate) fn start_operation(
+        &mut self,
+        now_ns: u64,
+        members: Vec<MemberId>,
+        leader: Option<MemberId>,
+    ) -> (MemberId, Call) {
+        let (target, number) = (self.group.target, self.number as usize);
+        let member = super::choose_member(target, number, members, leader, &mut self.stream);
+        self.operation += 1;
+        let call = self.next_call(now_ns);
+        self.current = Some((member, call.clone()));
+        (member, call)
+    }
+
+    /// Returns the ID of the client's latest operation.
+    pub(crate) fn operation_id(&self) -> OperationId {
+        OperationId {
+            client: self.number as usize,
+            number: self.operation,
+        }
+    }
+
+    /// Returns the member and call of `operation`, if the client is still waiting for it.
+    pub(crate) fn awaited(&self, operation: u64) -> Option<&(MemberId, Call)> {
+        self.current
+            .as_ref()
+            .filter(|_| self.operation == operation)
+    }
+
+    /// Updates the client's state with an operation's result. Returns a claim to verify if the
+    /// client now believes that it holds a lock or has won an election.
+    pub(crate) fn on_result(
+        &mut self,
+        now_ns: u64,
+        call: &Call,
+        client_result: &ClientResult<'_>,
+    ) -> Option<LockAcquisition> {
+        match client_result {
+            ClientResult::Response(response) => self.track_revision(response),
+            ClientResult::Read(response) => {
+                if let Call::Read(request) = call
+                    && request.revision == 0
+                {
+                    // Assume that the key is absent; `track_range_revisions` corrects this if the
+                    // response contains it.
+                    self.mod_revisions.insert(request.key.clone(), 0);
+                }
+                self.track_range_revisions(response);
+            }
+            ClientResult::Failed => {}
+        }
+        let session = self.session.as_mut()?;
+        session.on_result(now_ns, call, client_result, &mut self.stream)
+    }
+
+    fn track_revision(&mut self, response: &Response) {
+        let revision = match response {
+            Response::Put(response) => response.header.as_ref(),
+            Response::DeleteRange(response) => response.header.as_ref(),
+            Response::Txn(response) => response.header.as_ref(),
+            Response::Compact(response) => response.header.as_ref(),
+            _ => None,
+        };
+        let revision = revision.map_or(0, |header| header.revision);
+        self.revision_seen = self.revision_seen.max(revision);
+    }
+
+    fn track_range_revisions(&mut self, response: &pb::RangeResponse) {
+        for kv in &response.kvs {
+            self.revision_seen = self.revision_seen.max(kv.mod_revision);
+            self.mod_revisions.insert(kv.key.clone(), kv.mod_revision);
+        }
+    }
+}
