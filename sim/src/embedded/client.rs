@@ -74,10 +74,8 @@ impl Future for Call {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
         let mut state = self.state.borrow_mut();
-        let slot = state
-            .calls
-            .get_mut(&self.slot)
-            .expect("a call's slot exists until the call is dropped");
+        let slot = state.calls.get_mut(&self.slot);
+        let slot = slot.expect("a call's slot exists until the call is dropped");
         match slot.result.clone() {
             Some(result) => Poll::Ready(result),
             None => {
@@ -146,11 +144,14 @@ impl Client {
         Err(last_error)
     }
 
-    async fn propose(&self, request: pb::InternalRaftRequest) -> Result<Response, Error> {
-        match self
-            .call(ClientRequest::Propose(Box::new(request)), false)
-            .await?
-        {
+    /// Proposes a request. `fill` sets the one request field that it uses.
+    async fn propose(
+        &self,
+        fill: impl FnOnce(&mut pb::InternalRaftRequest),
+    ) -> Result<Response, Error> {
+        let mut request = Box::default();
+        fill(&mut request);
+        match self.call(ClientRequest::Propose(request), false).await? {
             Outcome::Response(response) => Ok(response),
             _ => Err(Error::Unknown),
         }
@@ -212,11 +213,7 @@ impl Client {
             lease,
             ..pb::PutRequest::default()
         };
-        let request = pb::InternalRaftRequest {
-            put: Some(put),
-            ..pb::InternalRaftRequest::default()
-        };
-        match self.propose(request).await? {
+        match self.propose(|it| it.put = Some(put)).await? {
             Response::Put(response) => Ok(response.header.map_or(0, |header| header.revision)),
             _ => Err(Error::Unknown),
         }
@@ -254,11 +251,7 @@ impl Client {
 
     /// Executes a transaction.
     pub async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
-        let request = pb::InternalRaftRequest {
-            txn: Some(txn),
-            ..pb::InternalRaftRequest::default()
-        };
-        match self.propose(request).await? {
+        match self.propose(|it| it.txn = Some(txn)).await? {
             Response::Txn(response) => Ok(response),
             _ => Err(Error::Unknown),
         }
@@ -270,32 +263,21 @@ impl Client {
             key: key.into(),
             ..pb::DeleteRangeRequest::default()
         };
-        let request = pb::InternalRaftRequest {
-            delete_range: Some(delete),
-            ..pb::InternalRaftRequest::default()
-        };
-        self.propose(request).await.map(drop)
+        let response = self.propose(|it| it.delete_range = Some(delete));
+        response.await.map(drop)
     }
 
     /// Grants a lease with a caller-chosen ID.
     pub async fn grant(&self, id: i64, ttl_seconds: i64) -> Result<(), Error> {
-        let request = pb::InternalRaftRequest {
-            lease_grant: Some(pb::LeaseGrantRequest {
-                ttl: ttl_seconds,
-                id,
-            }),
-            ..pb::InternalRaftRequest::default()
-        };
-        self.propose(request).await.map(drop)
+        let ttl = ttl_seconds;
+        let response = self.propose(|it| it.lease_grant = Some(pb::LeaseGrantRequest { ttl, id }));
+        response.await.map(drop)
     }
 
     /// Revokes a lease, which deletes its keys.
     pub async fn revoke(&self, id: i64) -> Result<(), Error> {
-        let request = pb::InternalRaftRequest {
-            lease_revoke: Some(pb::LeaseRevokeRequest { id }),
-            ..pb::InternalRaftRequest::default()
-        };
-        self.propose(request).await.map(drop)
+        let response = self.propose(|it| it.lease_revoke = Some(pb::LeaseRevokeRequest { id }));
+        response.await.map(drop)
     }
 
     /// Renews a lease. Only the leader can renew leases, so the client tries each member in turn.
@@ -364,35 +346,25 @@ impl Watch {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.state.borrow_mut();
         let now = Time(state.now_ns);
-        let is_connected = |state: &State, (member, incarnation, _): (usize, u64, StreamId)| {
+        let is_alive = |&(member, incarnation, _): &(usize, u64, StreamId)| {
             state.members[member].is_up() && state.members[member].incarnation() == incarnation
         };
-        if !self
-            .connection
-            .is_some_and(|connection| is_connected(&state, connection))
-        {
+        if !self.connection.as_ref().is_some_and(is_alive) {
             let Some(member) = state.members.iter().position(|member| member.is_up()) else {
                 return Poll::Ready(false);
             };
             let incarnation = state.members[member].incarnation();
-            let process = state.members[member]
-                .process
-                .as_mut()
-                .expect("the chosen member is running");
+            let process = state.members[member].process_mut();
             let stream = process.hub.open(now);
             let create = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
             };
-            process
-                .hub
-                .handle(now, stream, create, &process.node.view());
+            let view = process.node.view();
+            process.hub.handle(now, stream, create, &view);
             self.connection = Some((member, incarnation, stream));
         }
         let (member, _, stream) = self.connection.expect("the watch is connected");
-        let process = state.members[member]
-            .process
-            .as_mut()
-            .expect("the connected member is running");
+        let process = state.members[member].process_mut();
         let Some(response) = process.hub.next(stream, &process.node.view()) else {
             process.watchers.push(context.waker().clone());
             let now_ns = state.now_ns;

@@ -144,10 +144,8 @@ impl State {
                 true => Kind::PowerLoss,
                 false => Kind::Crash,
             };
-            return (
-                Fault { kind, target },
-                self.faults.with_tail(MEAN_DURATION_NS),
-            );
+            let duration_ns = self.faults.with_tail(MEAN_DURATION_NS);
+            return (Fault { kind, target }, duration_ns);
         }
         let kinds = [
             Kind::Crash,
@@ -157,10 +155,8 @@ impl State {
             Kind::TaskPause,
         ];
         let kind = *self.faults.pick(&kinds);
-        let (task, duration_ns) = (
-            self.faults.next_u64(),
-            self.faults.with_tail(MEAN_DURATION_NS),
-        );
+        let task = self.faults.next_u64();
+        let duration_ns = self.faults.with_tail(MEAN_DURATION_NS);
         if kind != Kind::TaskPause {
             return (Fault { kind, target }, duration_ns);
         }
@@ -191,13 +187,9 @@ impl State {
         if trial::is_active() {
             let seconds = |ns: u64| ns as f64 / 1e9;
             let (at, duration) = (seconds(self.now_ns), seconds(duration_ns));
-            let target = match kind {
-                Kind::TaskPause => format!("task {}", target + 1),
-                _ => format!("m{}", target + 1),
-            };
-            let label = match kind {
-                Kind::TaskPause => "pause",
-                _ => fault_label(kind.name()),
+            let (label, target) = match kind {
+                Kind::TaskPause => ("pause", format!("task {}", target + 1)),
+                _ => (fault_label(kind.name()), format!("m{}", target + 1)),
             };
             let description = format!("{label} of {target} at {at:.2} s for {duration:.2} s");
             trial::on_fault(number, description);

@@ -10,6 +10,7 @@ use quorate_core::boundary::{
     APPEND_BYTES_MAX, Config, Input, Output, Request, RequestIds, Response,
 };
 use quorate_core::checkpoint::Job;
+use quorate_core::error::RequestError;
 use quorate_core::lease;
 use quorate_core::mvcc::Compressor;
 use quorate_core::node::{Node, Recovered};
@@ -20,7 +21,7 @@ use quorate_core::watch::{Hub, HubConfig};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-use super::{ClientRequest, Error, Event, Outcome, State, classify_error};
+use super::{ClientRequest, Error, Event, Outcome, ProcessEvent, Route, State, classify_error};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream, mix};
 
@@ -62,8 +63,6 @@ pub(super) struct Process {
     wal_work: Vec<Work>,
     /// Whether a WAL batch has been appended and is waiting for its fsync.
     is_syncing: bool,
-    /// The checkpoint that is being written.
-    checkpoint: Option<Box<Job>>,
     ids: RequestIds,
     /// Client requests awaiting a response: the call's slot and, for a read, the range to serve
     /// once ReadIndex completes.
@@ -84,6 +83,11 @@ impl Member {
             is_retired: false,
             deferred: Vec::new(),
         }
+    }
+
+    /// Returns the process of a member that must be running.
+    pub(super) fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the member is running")
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -118,11 +122,9 @@ impl State {
         self.record_member_event(index, event, 0);
         let (recovered, replica) = self.open_data_directory(index);
         let member_id = self.members[index].id;
-        let ids_begin_ms = recovered.request_ids_begin_ms(
-            member_id,
-            self.unix_ms(),
-            mix(self.seed ^ mix(member_id.0 ^ self.members[index].incarnation)),
-        );
+        let entropy = mix(self.seed ^ mix(member_id.0 ^ self.members[index].incarnation));
+        let unix_ms = START_UNIX_MS + self.now_ns / 1_000_000;
+        let ids_begin_ms = recovered.request_ids_begin_ms(member_id, unix_ms, entropy);
         let (config, now) = (self.node_config(index, ids_begin_ms), self.now());
         let hub = HubConfig {
             response_bytes_max: 2 << 20,
@@ -140,7 +142,6 @@ impl State {
             next_step_ns: None,
             wal_work: Vec::new(),
             is_syncing: false,
-            checkpoint: None,
             ids: RequestIds::new(member.id, ids_begin_ms, 1, 2),
             pending: BTreeMap::new(),
             watchers: Vec::new(),
@@ -157,16 +158,9 @@ impl State {
             ..wal::Options::default()
         };
         let lease = lease::Config::new(self.options.heartbeat, 10, false);
-        let is_initial_member = self
-            .initial_members
-            .iter()
-            .any(|initial_member| initial_member.id == member.id);
-        let fresh = || {
-            if is_initial_member {
-                Recovered::fresh(&self.initial_members, lease)
-            } else {
-                Recovered::joining(lease)
-            }
+        let fresh = || match self.initial_members.iter().any(|it| it.id == member.id) {
+            true => Recovered::fresh(&self.initial_members, lease),
+            false => Recovered::joining(lease),
         };
         match replica::open(member.disk.clone(), options).expect(SYNCED_DATA_SURVIVES) {
             Opened::Empty(vacant) => {
@@ -179,10 +173,6 @@ impl State {
             Opened::Begun(found) => (fresh(), found.replica),
             Opened::Ready(found) => found.recover(lease).expect(SYNCED_DATA_SURVIVES),
         }
-    }
-
-    fn unix_ms(&self) -> u64 {
-        START_UNIX_MS + self.now_ns / 1_000_000
     }
 
     fn node_config(&self, index: usize, ids_begin_ms: u64) -> Config {
@@ -242,23 +232,26 @@ impl State {
         }
     }
 
-    /// Returns the process that should handle `event`. Returns `None` if that process has exited,
-    /// or if it is paused, in which case the event is deferred.
-    fn runnable_process(
-        &mut self,
-        index: usize,
-        incarnation: u64,
-        event: Event,
-    ) -> Option<&mut Process> {
+    fn schedule_in_process(&mut self, after_ns: u64, index: usize, event: ProcessEvent) {
+        let incarnation = self.members[index].incarnation;
+        self.schedule(after_ns, Event::Process(index, incarnation, event));
+    }
+
+    /// Handles `event`. It is dropped if its process has exited, and deferred if it is paused.
+    pub(super) fn on_process(&mut self, index: usize, incarnation: u64, event: ProcessEvent) {
         let member = &mut self.members[index];
-        if member.incarnation != incarnation || member.process.is_none() {
-            return None;
+        if member.incarnation != incarnation || !member.is_up() {
+            return;
         }
         if member.is_paused {
-            member.deferred.push(event);
-            return None;
+            let event = Event::Process(index, incarnation, event);
+            return member.deferred.push(event);
         }
-        member.process.as_mut()
+        match event {
+            ProcessEvent::NodeStep => self.step_node(index),
+            ProcessEvent::Wal => self.run_wal_stage(index),
+            ProcessEvent::Checkpoint(job) => self.write_checkpoint(index, *job),
+        }
     }
 
     pub(super) fn push_input(&mut self, index: usize, input: Input) {
@@ -270,30 +263,20 @@ impl State {
 
     /// Schedules a node step at `at_ns`, unless one is already scheduled no later.
     pub(super) fn schedule_step(&mut self, index: usize, at_ns: u64) {
-        let (now_ns, incarnation) = (self.now_ns, self.members[index].incarnation);
         let Some(process) = &mut self.members[index].process else {
             return;
         };
         if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
             process.next_step_ns = Some(at_ns);
-            let step = Event::NodeStep {
-                member: index,
-                incarnation,
-            };
-            self.schedule(at_ns.saturating_sub(now_ns), step);
+            let after_ns = at_ns.saturating_sub(self.now_ns);
+            self.schedule_in_process(after_ns, index, ProcessEvent::NodeStep);
         }
     }
 
-    pub(super) fn step_node(&mut self, index: usize, incarnation: u64) {
+    fn step_node(&mut self, index: usize) {
         let (now_ns, now) = (self.now_ns, self.now());
-        let event = Event::NodeStep {
-            member: index,
-            incarnation,
-        };
         let compresses = mix(self.seed ^ mix(now_ns ^ index as u64)).is_multiple_of(16);
-        let Some(process) = self.runnable_process(index, incarnation, event) else {
-            return;
-        };
+        let process = self.members[index].process_mut();
         if process.next_step_ns.is_none_or(|planned| planned > now_ns) {
             return; // An earlier step has superseded this one.
         }
@@ -337,7 +320,9 @@ impl State {
                 };
                 self.queue_wal_work(index, read);
             }
-            Output::Checkpoint(job) => self.schedule_checkpoint(index, job),
+            Output::Checkpoint(job) if self.members[index].is_up() => {
+                self.schedule_in_process(CHECKPOINT_NS, index, ProcessEvent::Checkpoint(job))
+            }
             Output::Reply { ticket, result } => self.reply(index, ticket, result),
             Output::SendSnapshot { to, message } => self.send_snapshot(index, to, message),
             Output::Discard(install) => self.queue_wal_work(index, Work::Discard(install)),
@@ -378,31 +363,28 @@ impl State {
         }
     }
 
-    fn send(&mut self, from: usize, to: MemberId, message: &Message) {
-        let number = self.scheduled;
+    /// Records that `message` is sent, and returns its route unless a partition blocks it.
+    pub(super) fn route(&mut self, from: usize, to: MemberId, message: &Message) -> Option<Route> {
         let index = self.members.iter().position(|member| member.id == to);
         let index = index.filter(|index| !self.is_cut(from, *index));
-        self.record_sent((from, to, number), message, index.is_none());
-        let Some(to) = index else {
-            return;
-        };
-        let deliver = Event::Deliver {
-            from,
-            to,
-            number,
-            bytes: Bytes::from(message.encode_to_vec()),
-        };
-        let latency_ns = self.delay_ns();
-        self.schedule(latency_ns, deliver);
+        self.record_sent((from, to, self.scheduled), message, index.is_none());
+        Some((from, index?, self.scheduled))
     }
 
-    pub(super) fn deliver(&mut self, (from, to, number): (usize, usize, u64), bytes: &Bytes) {
+    fn send(&mut self, from: usize, to: MemberId, message: &Message) {
+        if let Some(route) = self.route(from, to, message) {
+            let (latency_ns, bytes) = (self.delay_ns(), message.encode_to_vec());
+            self.schedule(latency_ns, Event::Deliver(route, bytes.into()));
+        }
+    }
+
+    pub(super) fn deliver(&mut self, (from, to, number): Route, bytes: Bytes) {
         let is_cut = self.is_cut(from, to);
         self.record_arrival((from, to, number), is_cut);
         if is_cut {
             return;
         }
-        let message = Message::decode(bytes.clone()).expect("the sender encoded a valid message");
+        let message = Message::decode(bytes).expect("the sender encoded a valid message");
         let from = self.members[from].id;
         self.push_input(to, Input::Receive { from, message });
     }
@@ -413,44 +395,27 @@ impl State {
         };
         process.wal_work.push(work);
         if process.wal_work.len() == 1 && !process.is_syncing {
-            self.schedule_wal_stage(index, 0);
+            self.schedule_in_process(0, index, ProcessEvent::Wal);
         }
-    }
-
-    fn schedule_wal_stage(&mut self, index: usize, ns: u64) {
-        let incarnation = self.members[index].incarnation;
-        let event = Event::Wal {
-            member: index,
-            incarnation,
-        };
-        self.schedule(ns, event);
     }
 
     /// Runs the next stage of a WAL group commit. The first stage appends all queued writes. The
     /// second, one fsync latency later, makes them durable and notifies the node.
-    pub(super) fn run_wal_stage(&mut self, index: usize, incarnation: u64) {
-        let event = Event::Wal {
-            member: index,
-            incarnation,
-        };
+    fn run_wal_stage(&mut self, index: usize) {
         let sync_ns = self.options.sync.as_nanos() as u64;
-        let Some(process) = self.runnable_process(index, incarnation, event) else {
-            return;
-        };
+        let process = self.members[index].process_mut();
         process.is_syncing = !process.is_syncing;
         if process.is_syncing {
             let appended = process.replica.append(&mut process.wal_work);
             appended.expect(WRITES_SUCCEED);
             self.snapshots_installed += process.replica.batch().installed.len() as u64;
-            return self.schedule_wal_stage(index, sync_ns);
+            return self.schedule_in_process(sync_ns, index, ProcessEvent::Wal);
         }
         let mut completions = Vec::new();
-        process
-            .replica
-            .finish(&mut completions)
-            .expect(WRITES_SUCCEED);
+        let finished = process.replica.finish(&mut completions);
+        finished.expect(WRITES_SUCCEED);
         if !process.wal_work.is_empty() {
-            self.schedule_wal_stage(index, 0);
+            self.schedule_in_process(0, index, ProcessEvent::Wal);
         }
         for completion in completions {
             if let Input::Written(number) = completion {
@@ -460,58 +425,23 @@ impl State {
         }
     }
 
-    fn schedule_checkpoint(&mut self, index: usize, job: Box<Job>) {
-        let incarnation = self.members[index].incarnation;
-        let Some(process) = &mut self.members[index].process else {
-            return;
-        };
-        process.checkpoint = Some(job);
-        let done = Event::Checkpoint {
-            member: index,
-            incarnation,
-        };
-        self.schedule(CHECKPOINT_NS, done);
-    }
-
-    pub(super) fn write_checkpoint(&mut self, index: usize, incarnation: u64) {
-        let event = Event::Checkpoint {
-            member: index,
-            incarnation,
-        };
+    fn write_checkpoint(&mut self, index: usize, job: Job) {
         let mut disk = self.members[index].disk.clone();
-        let Some(process) = self.runnable_process(index, incarnation, event) else {
-            return;
-        };
-        let job = process
-            .checkpoint
-            .take()
-            .expect("a checkpoint event has a pending job");
         self.record_checkpoint(index, job.index().0);
-        let (_, completion) = replica::write_checkpoint(&mut disk, *job);
+        let (_, completion) = replica::write_checkpoint(&mut disk, job);
         self.push_input(index, completion);
     }
 
     /// Passes a client request to a member. If the member is down, the call fails with
     /// `Error::NotSent` without waiting for the timeout.
-    pub(super) fn on_request_arrival(
-        &mut self,
-        index: usize,
-        slot: u64,
-        client_request: ClientRequest,
-    ) {
+    pub(super) fn on_request_arrival(&mut self, index: usize, slot: u64, request: ClientRequest) {
         let latency_ns = self.delay_ns();
         let Some(process) = &mut self.members[index].process else {
-            let call_result = Err(Error::NotSent);
-            return self.schedule(
-                latency_ns,
-                Event::Complete {
-                    slot,
-                    result: call_result,
-                },
-            );
+            let result = Err(Error::NotSent);
+            return self.schedule(latency_ns, Event::Complete { slot, result });
         };
         let ticket = Ticket(process.ids.take());
-        let (request, read) = match client_request {
+        let (request, read) = match request {
             ClientRequest::Propose(mut request) => {
                 request.header = Some(pb::RequestHeader {
                     id: ticket.0,
@@ -528,12 +458,7 @@ impl State {
         self.push_input(index, Input::Request { ticket, request });
     }
 
-    fn reply(
-        &mut self,
-        index: usize,
-        ticket: Ticket,
-        result: Result<Response, quorate_core::error::RequestError>,
-    ) {
+    fn reply(&mut self, index: usize, ticket: Ticket, result: Result<Response, RequestError>) {
         let latency_ns = self.delay_ns();
         let Some(process) = &mut self.members[index].process else {
             return;
@@ -541,7 +466,7 @@ impl State {
         let Some((slot, read)) = process.pending.remove(&ticket) else {
             return; // The node issued this request itself, so no client is waiting.
         };
-        let call_result = match (result, read) {
+        let result = match (result, read) {
             (Err(error), _) => Err(classify_error(error)),
             (Ok(_), Some(range)) => match process.node.view().range(&range) {
                 Ok(response) => Ok(Outcome::Range(response)),
@@ -549,13 +474,7 @@ impl State {
             },
             (Ok(response), None) => Ok(Outcome::Response(response)),
         };
-        self.record_response(index, slot, &call_result);
-        self.schedule(
-            latency_ns,
-            Event::Complete {
-                slot,
-                result: call_result,
-            },
-        );
+        self.record_response(index, slot, &result);
+        self.schedule(latency_ns, Event::Complete { slot, result });
     }
 }

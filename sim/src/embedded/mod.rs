@@ -95,8 +95,8 @@ mod tasks;
 mod trial;
 
 use std::cell::RefCell;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -105,7 +105,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::boundary::{Request, Response};
-use quorate_core::checkpoint::MemberRecord;
+use quorate_core::checkpoint::{Job, MemberRecord};
 use quorate_core::error::RequestError;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::types::{ClusterId, MemberId};
@@ -116,6 +116,7 @@ use self::member::Member;
 use self::recording::RecordingState;
 use self::snapshots::SnapshotTransfer;
 use self::tasks::{TaskStatus, Tasks};
+use crate::queue::EventQueue;
 use crate::random::{Purpose, Stream, mix};
 
 pub use self::check::{check, check_case, check_seeds};
@@ -161,9 +162,8 @@ struct State {
     seed: u64,
     options: Options,
     now_ns: u64,
-    queue: BinaryHeap<Reverse<(u64, u64)>>,
-    /// Scheduled events, keyed by their sequence number in `queue`.
-    events: BTreeMap<u64, Event>,
+    queue: EventQueue<Event>,
+    /// A counter that gives each message and snapshot file a unique number.
     scheduled: u64,
     cluster: ClusterId,
     initial_members: Vec<MemberRecord>,
@@ -227,32 +227,33 @@ enum Event {
     /// A member's process starts.
     Boot(usize),
     /// A Raft message reaches its receiver.
-    Deliver {
-        from: usize,
-        to: usize,
-        number: u64,
-        bytes: Bytes,
-    },
+    Deliver(Route, Bytes),
     /// A snapshot reaches its receiver.
     Snapshot(Box<SnapshotTransfer>),
-    /// A member's node processes its queued inputs.
-    NodeStep { member: usize, incarnation: u64 },
-    /// A member appends a batch to its WAL, or completes the batch's fsync.
-    Wal { member: usize, incarnation: u64 },
-    /// A member finishes writing a checkpoint.
-    Checkpoint { member: usize, incarnation: u64 },
-    /// A client request reaches a member.
-    Call {
-        member: usize,
-        slot: u64,
-        request: ClientRequest,
-    },
+    /// An event inside the given incarnation of a member's process.
+    Process(usize, u64, ProcessEvent),
+    /// A client request reaches a member. The second field is the call's slot.
+    Call(usize, u64, ClientRequest),
     /// A call completes, because its response arrives or its timeout or timer expires.
     Complete { slot: u64, result: CallResult },
     /// The next random fault is due.
     Fault,
     /// The random fault with this ID ends.
     FaultEnds(u64),
+}
+
+/// The (sender, receiver, number) of a peer message.
+type Route = (usize, usize, u64);
+
+/// An event inside a member's process. It is deferred while the process is paused.
+#[derive(Debug)]
+enum ProcessEvent {
+    /// The node processes its queued inputs.
+    NodeStep,
+    /// The member appends a batch to its WAL, or completes the batch's fsync.
+    Wal,
+    /// The member finishes writing a checkpoint.
+    Checkpoint(Box<Job>),
 }
 
 impl Cluster {
@@ -275,8 +276,7 @@ impl Cluster {
         let mut state = State {
             seed,
             now_ns: 0,
-            queue: BinaryHeap::new(),
-            events: BTreeMap::new(),
+            queue: EventQueue::default(),
             scheduled: 0,
             cluster: cluster_id(&ids),
             members: members.collect(),
@@ -350,7 +350,7 @@ impl Cluster {
             if done(self) {
                 return true;
             }
-            let due = self.state.borrow().next_ns();
+            let due = self.state.borrow().queue.next_ns();
             if due.is_none_or(|due| Duration::from_nanos(due) > end) {
                 let mut state = self.state.borrow_mut();
                 state.now_ns = state.now_ns.max(end.as_nanos() as u64);
@@ -443,11 +443,9 @@ impl Cluster {
              and \"plain\" are reserved"
         );
         let (min, max) = range.into_inner();
-        let name_hash = name
-            .bytes()
-            .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
-        let value =
-            Stream::new(self.state.borrow().seed, Purpose::Test, name_hash).between(min, max);
+        let name_hash = name.bytes().fold(0, |hash, it| mix(hash ^ u64::from(it)));
+        let mut stream = Stream::new(self.state.borrow().seed, Purpose::Test, name_hash);
+        let value = stream.between(min, max);
         trial::on_draw(name, (min, max), value)
     }
 }
@@ -455,19 +453,13 @@ impl Cluster {
 impl State {
     fn schedule(&mut self, after_ns: u64, event: Event) {
         self.scheduled += 1;
-        let number = self.scheduled;
-        self.queue.push(Reverse((self.now_ns + after_ns, number)));
-        self.events.insert(number, event);
+        self.queue.push(self.now_ns + after_ns, event);
     }
 
     /// Returns whether a partition blocks messages from member `from` to member `to`.
     fn is_cut(&self, from: usize, to: usize) -> bool {
         let is_isolated = |member: usize| self.isolated.contains(&member);
         is_isolated(from) || is_isolated(to) || self.cut_links.contains(&(from, to))
-    }
-
-    fn next_ns(&self) -> Option<u64> {
-        self.queue.peek().map(|Reverse((at_ns, _))| *at_ns)
     }
 
     /// Samples the one-way latency of a message.
@@ -478,42 +470,20 @@ impl State {
     }
 
     fn step(&mut self) {
-        let Some(Reverse((at_ns, number))) = self.queue.pop() else {
+        let Some((at_ns, event)) = self.queue.pop() else {
             return;
         };
         self.now_ns = at_ns;
         self.recording.events += 1;
         trial::on_event(at_ns);
-        match self
-            .events
-            .remove(&number)
-            .expect("every queue entry has an event")
-        {
+        match event {
             Event::Boot(member) => self.boot(member),
-            Event::Deliver {
-                from,
-                to,
-                number,
-                bytes,
-            } => self.deliver((from, to, number), &bytes),
+            Event::Deliver(route, bytes) => self.deliver(route, bytes),
             Event::Snapshot(transfer) => self.on_snapshot(*transfer),
-            Event::NodeStep {
-                member,
-                incarnation,
-            } => self.step_node(member, incarnation),
-            Event::Wal {
-                member,
-                incarnation,
-            } => self.run_wal_stage(member, incarnation),
-            Event::Checkpoint {
-                member,
-                incarnation,
-            } => self.write_checkpoint(member, incarnation),
-            Event::Call {
-                member,
-                slot,
-                request,
-            } => self.on_request_arrival(member, slot, request),
+            Event::Process(member, incarnation, event) => {
+                self.on_process(member, incarnation, event)
+            }
+            Event::Call(member, slot, request) => self.on_request_arrival(member, slot, request),
             Event::Complete { slot, result } => self.complete_call(slot, result),
             Event::Fault => self.inject_next_fault(),
             Event::FaultEnds(number) => self.end_fault(number),
@@ -526,14 +496,7 @@ impl State {
         let slot = self.open_slot();
         self.record_operation_start(client, slot, member, &request);
         let latency_ns = self.delay_ns();
-        self.schedule(
-            latency_ns,
-            Event::Call {
-                member,
-                slot,
-                request,
-            },
-        );
+        self.schedule(latency_ns, Event::Call(member, slot, request));
         let timeout_ns = self.options.call_timeout.as_nanos() as u64;
         let result = Err(Error::Unknown);
         self.schedule(timeout_ns, Event::Complete { slot, result });

@@ -68,10 +68,8 @@ impl Drop for Cluster {
         let Ok(state) = self.state.try_borrow() else {
             return;
         };
-        let record = state
-            .recording
-            .is_standalone
-            .then(|| (take_panic_message(), record::end()));
+        let is_standalone = state.recording.is_standalone;
+        let record = is_standalone.then(|| (take_panic_message(), record::end()));
         if !thread::panicking() || trial::is_active() {
             return;
         }
@@ -202,10 +200,8 @@ impl State {
         let last = write.entries.last().map(|entry| entry.index).or(installed);
         progress.state.last = last.unwrap_or(progress.state.last);
         progress.writes.push((write.number.0, progress.state.last));
-        let event = self.new_event(
-            EventLocation::Member(self.members[member_index].id),
-            EventKind::Written(0),
-        );
+        let location = EventLocation::Member(self.members[member_index].id);
+        let event = self.new_event(location, EventKind::Written(0));
         record::add(|record| record.record_write(write, event));
     }
 
@@ -239,10 +235,8 @@ impl State {
             return;
         }
         let member = &self.members[member_index];
-        let (id, progress) = (
-            member.id,
-            self.recording.members.entry(member_index).or_default(),
-        );
+        let id = member.id;
+        let progress = self.recording.members.entry(member_index).or_default();
         let Some(process) = &member.process else {
             return;
         };

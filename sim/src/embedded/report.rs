@@ -1,7 +1,6 @@
 //! Failure reports for embedded tests: a terminal summary, a longer `report.txt` and an HTML
 //! report.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
@@ -44,15 +43,11 @@ impl Report<'_> {
             self.minimized.failure.message
         );
         fs::write(directory.join("report.txt"), text)?;
-        let faults = self
-            .minimized
-            .stats
-            .faults
-            .values()
-            .map(|description| page::Fault {
-                name: description.clone(),
-                need: FaultRole::Needed,
-            });
+        let faults = self.minimized.stats.faults.values();
+        let faults = faults.map(|description| page::Fault {
+            name: description.clone(),
+            need: FaultRole::Needed,
+        });
         let findings = Findings {
             origin: None,
             // Before shrinking, it is unknown which faults the failure needs.
@@ -117,21 +112,10 @@ impl Report<'_> {
         );
         if minimized.case != first.case {
             let after = seconds(minimized.stats.now_ns);
-            add_line(
-                &mut text,
-                format_args!(
-                    "The minimized run uses seed {} and fails after {after}.",
-                    minimized.case.seed
-                ),
-            );
+            let seed = minimized.case.seed;
+            text += &format!("The minimized run uses seed {seed} and fails after {after}.\n");
         }
         text += &self.parameters_and_faults();
-        let is_client = |location| {
-            matches!(
-                location,
-                EventLocation::Client(_) | EventLocation::Watcher(_)
-            )
-        };
         let recent = last_events(self.record, TERMINAL_EVENTS, |event_index| {
             let event = &self.record.events[event_index];
             match event.what {
@@ -139,7 +123,10 @@ impl Report<'_> {
                 // Show a request only if it never completed, because the completion line repeats
                 // it.
                 EventKind::Begins(operation) => self.record.operations[operation].ended.is_none(),
-                _ => is_client(event.place),
+                _ => matches!(
+                    event.place,
+                    EventLocation::Client(_) | EventLocation::Watcher(_)
+                ),
             }
         });
         text + "\nLast client operations and faults:\n" + &recent
@@ -154,16 +141,13 @@ impl Report<'_> {
             .map(|(name, (it, _))| format!("{name} = {it}"))
             .collect();
         if !parameters.is_empty() {
-            add_line(
-                &mut text,
-                format_args!("Values from `draw`: {}.", parameters.join(", ")),
-            );
+            text += &format!("Values from `draw`: {}.\n", parameters.join(", "));
         }
         if !stats.faults.is_empty() {
-            add_line(&mut text, "Random faults in this run:");
+            text += "Random faults in this run:\n";
         }
         for description in stats.faults.values() {
-            add_line(&mut text, format_args!("  {description}"));
+            text += &format!("  {description}\n");
         }
         text
     }
@@ -171,11 +155,8 @@ impl Report<'_> {
 
 /// Formats the last `count` events that `is_shown` accepts, one per line.
 fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> bool) -> String {
-    let event_indexes = (0..record.events.len()).rev();
-    let event_indexes: Vec<_> = event_indexes
-        .filter(|it| is_shown(*it))
-        .take(count)
-        .collect();
+    let shown = (0..record.events.len()).rev().filter(|it| is_shown(*it));
+    let event_indexes: Vec<_> = shown.take(count).collect();
     let mut text = String::new();
     for event_index in event_indexes.into_iter().rev() {
         let event = &record.events[event_index];
@@ -184,10 +165,7 @@ fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> b
             _ => record.describe(event_index),
         };
         let (at, location) = (seconds(event.at_ns), record.location_name(event.place));
-        add_line(
-            &mut text,
-            format_args!("  {at:>10}  {location:<10} {description}"),
-        );
+        text += &format!("  {at:>10}  {location:<10} {description}\n");
     }
     text
 }
@@ -258,10 +236,6 @@ fn report_directory() -> PathBuf {
 
 fn seconds(ns: u64) -> String {
     format!("{:.3} s", ns as f64 / 1e9)
-}
-
-fn add_line(text: &mut String, line: impl std::fmt::Display) {
-    writeln!(text, "{line}").expect("writing to a String cannot fail");
 }
 
 /// Describes the failure of a cluster that was created outside of `check`. Such a run cannot be
