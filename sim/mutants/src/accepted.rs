@@ -1,6 +1,6 @@
 //! The allowlist of mutants that the simulator cannot detect, each with the reason.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::Deserialize;
@@ -40,24 +40,17 @@ impl Accepted {
         let mut reasons = BTreeMap::new();
         for ReasonGroup { reason, mutants } in list.because {
             for name in mutants {
-                if let Some(name) = reasons
-                    .insert(name.clone(), reason.clone())
-                    .and(Some(&name))
-                {
+                if reasons.insert(name.clone(), reason.clone()).is_some() {
                     return Err(format!("mutant listed twice: {name}"));
                 }
             }
         }
-        let names: std::collections::BTreeSet<_> = all.iter().map(Mutant::name).collect();
-        let stale: Vec<_> = reasons
-            .keys()
-            .filter(|name| !names.contains(*name))
-            .collect();
+        let names: BTreeSet<_> = all.iter().map(Mutant::name).collect();
+        let stale = reasons.keys().filter(|name| !names.contains(*name));
+        let stale: String = stale.map(|name| format!("\n{name}")).collect();
         if !stale.is_empty() {
-            let names = stale.into_iter().map(|name| format!("\n{name}"));
-            let names = names.collect::<String>();
             return Err(format!(
-                "these accepted mutants no longer exist in the source; update or remove them:{names}"
+                "these accepted mutants no longer exist in the source; update or remove them:{stale}"
             ));
         }
         Ok(Self(reasons))
@@ -71,7 +64,15 @@ impl Accepted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::find::in_file;
+    use crate::find::{self, in_file};
+
+    #[test]
+    fn every_accepted_mutant_exists_in_the_core() {
+        let root = Path::new(crate::WORKSPACE);
+        if let Err(error) = Accepted::read(root, &find::all(root).unwrap()) {
+            panic!("{error}");
+        }
+    }
 
     #[test]
     fn stale_and_duplicate_entries_are_rejected() {

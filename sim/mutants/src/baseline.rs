@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
 use crate::find::hash;
+use crate::io::{error_on, write};
 use crate::simulator::{ProcessExit, Simulator};
 
 /// When runs are ordered by length, the event count of a scenario run is divided by this factor.
@@ -21,9 +23,10 @@ pub(crate) struct Baseline {
 }
 
 /// The result of one run with no mutant enabled.
-#[derive(Debug)]
+#[derive(Debug, Deserialize)]
 struct Run {
     /// The seed, followed by the scenario file if there is one.
+    #[serde(rename = "run")]
     name: String,
     events: u64,
     /// The mutants that this run reaches, but that behave like the original code in it.
@@ -35,8 +38,7 @@ struct Run {
 /// Returns the names of all runs: `seeds` random runs, and `scenario_seeds` runs of each scenario.
 pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<String>, String> {
     let directory = root.join("scenarios");
-    let entries =
-        fs::read_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let entries = fs::read_dir(&directory).map_err(error_on(&directory))?;
     let names = entries.flatten().map(|entry| entry.file_name());
     let mut names: Vec<_> = names
         .filter_map(|name| name.into_string().ok())
@@ -66,15 +68,9 @@ impl Baseline {
         let cached = fs::read_to_string(file).unwrap_or_default();
         let mut lines = cached.lines();
         if lines.next() == Some(&version) {
-            let runs = lines.map(|line| {
-                serde_json::from_str(line)
-                    .ok()
-                    .and_then(|it| Run::read(&it))
-            });
-            let runs = runs.collect::<Option<Vec<_>>>();
-            return Ok(Self::ordered(runs.ok_or_else(|| {
-                format!("{} is corrupt; delete it and run again", file.display())
-            })?));
+            let corrupt = |_| format!("{} is corrupt; delete it and run again", file.display());
+            let runs: Result<_, _> = lines.map(serde_json::from_str).collect();
+            return runs.map(Self::ordered).map_err(corrupt);
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
@@ -106,14 +102,14 @@ impl Baseline {
                         "a baseline run fails without any mutant; fix that first: {line}"
                     ));
                 }
-                seen.extend(Run::read(&line));
+                seen.extend(Run::deserialize(&line));
                 text.push('\n');
                 text.push_str(&line.to_string());
                 if seen.len() % 50 == 0 {
                     eprintln!("{} of {} baseline runs done", seen.len(), runs.len());
                 }
             }
-            fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
+            write(file, text)?;
             Ok(Self::ordered(seen))
         })
     }
@@ -146,31 +142,13 @@ impl Baseline {
     /// Returns the first runs that `mutant` affects, up to a total of `events_max` events, and the
     /// number of all affected runs.
     pub(crate) fn affected_runs(&self, mutant: u32, events_max: u64) -> (Vec<&str>, usize) {
-        let affected = self
-            .runs
-            .iter()
-            .filter(|run| run.different.contains(&mutant));
+        let affected = self.runs.iter().filter(|it| it.different.contains(&mutant));
         let mut events = 0;
         let in_budget = affected.clone().take_while(|run| {
             events += run.events;
             events <= events_max
         });
         (in_budget.map(|run| &*run.name).collect(), affected.count())
-    }
-}
-
-impl Run {
-    fn read(line: &Value) -> Option<Self> {
-        let numbers = |name: &str| -> Option<BTreeSet<u32>> {
-            let all = line[name].as_array()?.iter();
-            all.map(|it| u32::try_from(it.as_u64()?).ok()).collect()
-        };
-        Some(Self {
-            name: line["run"].as_str()?.to_owned(),
-            events: line["events"].as_u64()?,
-            same: numbers("same")?,
-            different: numbers("different")?,
-        })
     }
 }
 

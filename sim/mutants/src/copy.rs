@@ -8,13 +8,13 @@ use std::process::Command;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::find::Mutant;
+use crate::io::{error_on, files_in, read, write};
 
 /// The crates needed to build the simulator.
 const CRATES: &[&str] = &["proto", "core", "sim"];
-/// Other directories from which those crates include files.
-const INCLUDED: &[&str] = &["look"];
 /// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
 /// The file that lists mutants with compile errors. The value is `false` if dropping the mutant's
@@ -33,24 +33,22 @@ pub(crate) struct SourceCopy {
 impl SourceCopy {
     /// Creates the directory for the copy of the workspace at `root`.
     pub(crate) fn new(root: &Path) -> Result<Self, String> {
-        let root =
-            fs::canonicalize(root).map_err(|error| format!("{}: {error}", root.display()))?;
+        let root = fs::canonicalize(root).map_err(error_on(root))?;
         let directory = root.join("target/mutants");
-        fs::create_dir_all(&directory)
-            .map_err(|error| format!("{}: {error}", directory.display()))?;
+        fs::create_dir_all(&directory).map_err(error_on(&directory))?;
         Ok(Self { root, directory })
     }
 
     /// Copies the simulator's sources, except for the files in `skipped` (relative to `core/src`).
     fn refresh(&self, skipped: &BTreeSet<PathBuf>) -> Result<(), String> {
         let Self { root, directory } = self;
-        for name in CRATES.iter().chain(INCLUDED) {
-            let core_src = root.join("core/src");
-            let is_skipped = |path: &Path| {
-                let file = path.strip_prefix(&core_src);
-                file.is_ok_and(|file| skipped.contains(file))
-            };
-            copy_directory(&root.join(name), &directory.join(name), &is_skipped)?;
+        let core_src = root.join("core/src");
+        let is_skipped = |path: &Path| {
+            let file = path.strip_prefix(&core_src);
+            file.is_ok_and(|file| skipped.contains(file))
+        };
+        for name in CRATES {
+            mirror(&root.join(name), &directory.join(name), is_skipped)?;
         }
         copy_file(&root.join("Cargo.lock"), &directory.join("Cargo.lock"))?;
         let manifest = read(&root.join("Cargo.toml"))?;
@@ -146,7 +144,8 @@ impl SourceCopy {
 
     /// Runs cargo in the copy and returns the numbers of the mutants that do not compile.
     fn cargo(&self, arguments: &[&str]) -> Result<BTreeSet<u32>, String> {
-        eprintln!("cargo {}", arguments.join(" "));
+        let command = arguments.join(" ");
+        eprintln!("cargo {command}");
         let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .current_dir(&self.directory)
             .env("CARGO_TARGET_DIR", self.target())
@@ -158,31 +157,23 @@ impl SourceCopy {
             return Ok(BTreeSet::new());
         }
         let lines = String::from_utf8_lossy(&output.stdout);
-        let messages = lines
-            .lines()
-            .filter_map(|line| serde_json::from_str(line).ok());
-        let is_error = |it: &serde_json::Value| it["message"]["level"] == "error";
-        let errors: Vec<_> = messages.filter(is_error).collect();
+        let messages = lines.lines().flat_map(serde_json::from_str::<Value>);
+        let errors: Vec<_> = messages
+            .filter(|it| it["message"]["level"] == "error")
+            .collect();
         let broken: BTreeSet<_> = errors.iter().flat_map(mutants_in_error).collect();
         if broken.is_empty() {
-            let texts = errors
-                .iter()
-                .filter_map(|it| it["message"]["rendered"].as_str());
-            let (stderr, texts) = (
-                String::from_utf8_lossy(&output.stderr),
-                texts.collect::<String>(),
-            );
-            return Err(format!(
-                "cargo {} failed: {stderr}{texts}",
-                arguments.join(" ")
-            ));
+            let texts = errors.iter().map(|it| &it["message"]["rendered"]);
+            let texts: String = texts.filter_map(Value::as_str).collect();
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(format!("cargo {command} failed: {stderr}{texts}"));
         }
         Ok(broken)
     }
 }
 
 /// Returns the numbers of the mutants on the source lines that a compiler error points to.
-fn mutants_in_error(message: &serde_json::Value) -> Vec<u32> {
+fn mutants_in_error(message: &Value) -> Vec<u32> {
     let spans = message["message"]["spans"].as_array().into_iter().flatten();
     let lines = spans.flat_map(|span| span["text"].as_array().into_iter().flatten());
     let texts = lines.filter_map(|line| line["text"].as_str());
@@ -191,6 +182,7 @@ fn mutants_in_error(message: &serde_json::Value) -> Vec<u32> {
     numbers.collect()
 }
 
+/// The start of the call that tests whether a mutant is enabled.
 const SWITCH: &str = "crate::museum::planted_mutant(";
 
 /// Returns `text` with each mutated expression or statement wrapped in a run-time switch between
@@ -220,45 +212,43 @@ fn with_mutants<'a>(text: &str, mutants: impl Iterator<Item = &'a Mutant>) -> St
     changed + &text[from..]
 }
 
-fn copy_directory(
-    from: &Path,
-    to: &Path,
-    is_skipped: &dyn Fn(&Path) -> bool,
-) -> Result<(), String> {
-    let entries = fs::read_dir(from).map_err(|error| format!("{}: {error}", from.display()))?;
-    for entry in entries.flatten() {
-        let (path, name) = (entry.path(), entry.file_name());
-        if path.is_dir() {
-            copy_directory(&path, &to.join(name), is_skipped)?;
-        } else if !is_skipped(&path) {
-            copy_file(&path, &to.join(name))?;
-        }
+/// Makes the directory `to` a copy of `from`, but does not write the skipped files. Deletes files
+/// that are no longer in `from`, because a module that has moved would otherwise exist twice.
+fn mirror(from: &Path, to: &Path, is_skipped: impl Fn(&Path) -> bool) -> Result<(), String> {
+    let files = files_in(from)?;
+    for file in files.iter().filter(|file| !is_skipped(&from.join(file))) {
+        copy_file(&from.join(file), &to.join(file))?;
+    }
+    for file in files_in(to)?.iter().filter(|file| !files.contains(file)) {
+        let path = to.join(file);
+        fs::remove_file(&path).map_err(error_on(&path))?;
     }
     Ok(())
 }
 
 fn copy_file(from: &Path, to: &Path) -> Result<(), String> {
-    let bytes = fs::read(from).map_err(|error| format!("{}: {error}", from.display()))?;
-    write(to, bytes)
-}
-
-fn read(path: &Path) -> Result<String, String> {
-    fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
-}
-
-/// Writes the file only if its content differs, so that cargo does not rebuild unchanged code.
-fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<(), String> {
-    if fs::read(path).is_ok_and(|old| old == content.as_ref()) {
-        return Ok(());
-    }
-    let directory = path.parent().expect("a file path has a parent directory");
-    let written = fs::create_dir_all(directory).and_then(|()| fs::write(path, content));
-    written.map_err(|error| format!("{}: {error}", path.display()))
+    write(to, fs::read(from).map_err(error_on(from))?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_has_the_switch_and_loses_files_that_have_moved() {
+        let directory = tempfile::tempdir().unwrap();
+        let copy = SourceCopy {
+            root: crate::WORKSPACE.into(),
+            directory: directory.path().to_owned(),
+        };
+        let moved = copy.directory.join("core/src/museum.rs");
+        write(&moved, "").unwrap();
+        copy.refresh(&BTreeSet::new()).unwrap();
+        assert!(!moved.exists());
+        let switch = SWITCH.strip_prefix("crate::museum::").unwrap();
+        let module = read(&copy.directory.join("core/src/museum/mutants.rs")).unwrap();
+        assert!(module.contains(&format!("pub fn {switch}")));
+    }
 
     #[test]
     fn overlapping_mutants_are_nested() {

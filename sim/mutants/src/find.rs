@@ -1,65 +1,20 @@
 //! Generates mutants by walking the core's syntax tree: swaps operators and methods, negates
 //! conditions and deletes statements.
+//!
+//! Macro calls are never mutated. This keeps injected bugs out, because each is a `failpoint!`.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use syn::spanned::Spanned as _;
+use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Expr, Stmt, UnOp};
 
-/// Files that are not mutated, because no simulated cluster runs them or they never change state:
-/// operator tools, error messages, request validation that the server does before calling the node,
-/// and test support.
-const EXCLUDED_FILES: &[&str] = &[
-    "apply/entry.rs",
-    "checkpoint/bolt/check.rs",
-    "checkpoint/bolt/seal.rs",
-    "checkpoint/crash_disk.rs",
-    "checkpoint/error.rs",
-    "checkpoint/json.rs",
-    "checkpoint/snap.rs",
-    "checkpoint/stream.rs",
-    "checkpoint/version.rs",
-    "config.rs",
-    "consensus/misjudging.rs",
-    "disk.rs",
-    "error.rs",
-    "lease/never_early.rs",
-    "lib.rs",
-    "member/escape.rs",
-    "member/url.rs",
-    "member/version.rs",
-    "museum.rs",
-    "node/alone.rs",
-    "node/check.rs",
-    "node/measure.rs",
-    "node/versions.rs",
-    "offline.rs",
-    "types.rs",
-    "wal/error.rs",
-    "wal/rewriting.rs",
-    "wal/skip.rs",
-    "watch/replaced.rs",
-];
-const EXCLUDED_DIRECTORIES: &[&str] = &["museum/", "request/", "watch/model/", "tests/"];
-
-/// Functions that are not mutated, because they only report memory usage.
-const EXCLUDED_FUNCTIONS: &[&str] = &["len_max", "memory_bytes"];
-/// Code that contains one of these substrings is not mutated, because it concerns injected bugs,
-/// metrics or memory capacity.
-const EXCLUDED_PATTERNS: &[&str] = &[
-    "museum::",
-    "museum\"",
-    "measured",
-    ".did.",
-    "shrink_to",
-    "_capacity(",
-    "reserve",
-    "black_box",
-];
+use crate::exclusions::{excludes_code, excludes_file};
+use crate::io::{files_in, read};
+use crate::side_effects::is_side_effect_free;
 
 /// One small change to the core's source.
 #[derive(Clone, Debug)]
@@ -138,18 +93,27 @@ impl fmt::Display for Mutant {
 
 /// Returns every possible mutant, ordered by file and position.
 pub(crate) fn all(root: &Path) -> Result<Vec<Mutant>, String> {
-    let sources = root.join("core/src");
-    let mut files = Vec::new();
-    collect(&sources, Path::new(""), &mut files)?;
-    files.sort_unstable();
+    let mut mutants = candidates(root)?;
+    mutants.retain(|it| !excludes_code(&it.function, &it.from));
+    Ok(mutants)
+}
+
+/// Like [`all`], but includes the mutants in excluded functions and patterns.
+pub(crate) fn candidates(root: &Path) -> Result<Vec<Mutant>, String> {
     let mut mutants = Vec::new();
-    for file in files {
-        let path = sources.join(&file);
-        let text =
-            std::fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+    for (file, text) in sources(root)? {
         mutants.extend(in_file(&file, &text)?);
     }
     Ok(mutants)
+}
+
+/// Returns the path, relative to `core/src`, and the text of each file to mutate.
+pub(crate) fn sources(root: &Path) -> Result<Vec<(PathBuf, String)>, String> {
+    let directory = root.join("core/src");
+    let mut files = files_in(&directory)?;
+    files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !excludes_file(file));
+    let with_text = |file| read(&directory.join(&file)).map(|text| (file, text));
+    files.into_iter().map(with_text).collect()
 }
 
 /// Returns a deterministic sample of `count` mutants, numbered in source order.
@@ -165,27 +129,6 @@ pub(crate) fn sample(mut all: Vec<Mutant>, count: usize) -> Vec<Mutant> {
     all
 }
 
-fn collect(sources: &Path, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
-    let path = sources.join(directory);
-    let entries = std::fs::read_dir(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-    for entry in entries.flatten() {
-        let name = directory.join(entry.file_name());
-        let text = name.to_string_lossy().into_owned();
-        if entry.path().is_dir() {
-            collect(sources, &name, files)?;
-        } else if text.ends_with(".rs")
-            && !text.ends_with("tests.rs")
-            && !EXCLUDED_FILES.contains(&&*text)
-            && !EXCLUDED_DIRECTORIES
-                .iter()
-                .any(|directory| text.contains(directory))
-        {
-            files.push(name);
-        }
-    }
-    Ok(())
-}
-
 pub(crate) fn in_file(file: &Path, text: &str) -> Result<Vec<Mutant>, String> {
     let parsed = syn::parse_file(text).map_err(|error| format!("{}: {error}", file.display()))?;
     let mut finder = Finder {
@@ -194,7 +137,7 @@ pub(crate) fn in_file(file: &Path, text: &str) -> Result<Vec<Mutant>, String> {
         function: String::new(),
         mutants: Vec::new(),
     };
-    if !is_test_or_museum_only(&parsed.attrs) {
+    if !is_test_only(&parsed.attrs) {
         finder.visit_file(&parsed);
     }
     let mut names = BTreeMap::new();
@@ -216,20 +159,12 @@ struct Finder<'a> {
 impl Finder<'_> {
     fn add(
         &mut self,
-        whole: &impl syn::spanned::Spanned,
+        whole: &impl Spanned,
         to: String,
         is_statement: bool,
         differs: Option<String>,
     ) {
         let range = whole.span().byte_range();
-        // Injected bugs are not part of the core's logic, and metrics and memory capacity are not
-        // part of its state.
-        let text = &self.text[range.clone()];
-        if EXCLUDED_FUNCTIONS.contains(&&*self.function)
-            || EXCLUDED_PATTERNS.iter().any(|it| text.contains(it))
-        {
-            return;
-        }
         self.mutants.push(Mutant {
             number: 0,
             file: self.file.to_owned(),
@@ -244,7 +179,7 @@ impl Finder<'_> {
         });
     }
 
-    fn source(&self, part: &impl syn::spanned::Spanned) -> &str {
+    fn source(&self, part: &impl Spanned) -> &str {
         &self.text[part.span().byte_range()]
     }
 
@@ -285,10 +220,8 @@ impl Finder<'_> {
             _ => return,
         };
         let (whole, name) = (call.span().byte_range(), call.method.span().byte_range());
-        let (before, after) = (
-            &self.text[whole.start..name.start],
-            &self.text[name.end..whole.end],
-        );
+        let before = &self.text[whole.start..name.start];
+        let after = &self.text[name.end..whole.end];
         let changed = format!("{before}{replacement}{after}");
         let differs = match replacement {
             "is_some" | "is_none" => None,
@@ -312,7 +245,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         if let syn::Item::Fn(it) = item {
             self.function = it.sig.ident.to_string();
         }
-        if !is_test_or_museum_only(attributes) {
+        if !is_test_only(attributes) {
             visit::visit_item(self, item);
         }
     }
@@ -322,9 +255,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         let is_excluded = match item {
             syn::ImplItem::Fn(it) => {
                 self.function = it.sig.ident.to_string();
-                is_test_or_museum_only(&it.attrs)
-                    || it.sig.constness.is_some()
-                    || it.sig.ident == "check"
+                is_test_only(&it.attrs) || it.sig.constness.is_some() || it.sig.ident == "check"
             }
             _ => true,
         };
@@ -339,8 +270,11 @@ impl<'ast> Visit<'ast> for Finder<'_> {
                 Expr::Try(tried) => &*tried.expr,
                 other => other,
             };
-            let adds = matches!(inner, Expr::Binary(it) if matches!(it.op, BinOp::AddAssign(_) | BinOp::SubAssign(_)));
-            if adds || matches!(inner, Expr::MethodCall(_) | Expr::Call(_) | Expr::Assign(_)) {
+            let is_deletable = match inner {
+                Expr::Binary(it) => matches!(it.op, BinOp::AddAssign(_) | BinOp::SubAssign(_)),
+                other => matches!(other, Expr::MethodCall(_) | Expr::Call(_) | Expr::Assign(_)),
+            };
+            if is_deletable {
                 let differs = match inner {
                     Expr::Assign(it) => {
                         let (left, right) = (self.source(&it.left), self.source(&it.right));
@@ -357,14 +291,6 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_expr(&mut self, expression: &'ast Expr) {
         match expression {
             Expr::Const(_) | Expr::Macro(_) | Expr::Repeat(_) => return,
-            // Skip branches and conditions that matter only when a bug is injected.
-            Expr::If(it) if requires_injected_bug(&it.cond) => {
-                if let Some((_, otherwise)) = &it.else_branch {
-                    self.visit_expr(otherwise);
-                }
-                return;
-            }
-            _ if requires_injected_bug(expression) => return,
             Expr::Binary(binary) if !has_let(expression) => self.add_binary(binary),
             Expr::Unary(unary) if matches!(unary.op, UnOp::Not(_)) => {
                 let positive = self.source(&unary.expr).to_owned();
@@ -390,92 +316,16 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 }
 
-/// Returns whether `condition` can be evaluated an extra time without side effects. This is a
-/// heuristic based on the source text.
-fn is_side_effect_free(condition: &str) -> bool {
-    const MUTATING_PATTERNS: &[&str] = &[
-        "&mut",
-        "?",
-        "mem::",
-        ".add(",
-        ".advance",
-        ".append",
-        ".clear",
-        ".confirm",
-        ".decode",
-        ".drain",
-        ".draw",
-        ".entry(",
-        ".extend",
-        ".insert",
-        ".make",
-        ".next",
-        ".pack",
-        ".pop",
-        ".push",
-        ".put",
-        ".remove",
-        ".replace",
-        ".retain",
-        ".send",
-        ".set",
-        ".split_off",
-        ".start",
-        ".swap",
-        ".take(",
-        ".try_",
-        ".truncate",
-        ".write",
-        "_mut(",
-    ];
-    !MUTATING_PATTERNS
-        .iter()
-        .any(|change| condition.contains(change))
-        && !consumes_iterator(condition)
-}
-
-/// Returns whether `condition` calls a method such as `any` directly on a variable. The variable is
-/// then an iterator, which an extra evaluation would advance.
-fn consumes_iterator(condition: &str) -> bool {
-    const CALLS: &[&str] = &[".all(", ".any(", ".find(", ".find_map(", ".position("];
-    let mut matches = CALLS.iter().flat_map(|call| condition.match_indices(call));
-    matches.any(|(offset, _)| {
-        let before = &condition[..offset];
-        let rest = before.trim_end_matches(|it: char| it.is_alphanumeric() || it == '_');
-        rest.len() < before.len() && !rest.ends_with('.')
-    })
-}
-
-/// Returns whether the attributes include `cfg(test)` or a `cfg` on the `museum` feature.
-fn is_test_or_museum_only(attributes: &[syn::Attribute]) -> bool {
-    attributes.iter().any(|attribute| {
-        attribute.path().is_ident("cfg")
-            && attribute.meta.require_list().is_ok_and(|list| {
-                let condition = list.tokens.to_string();
-                condition == "test" || condition.contains("museum")
-            })
-    })
+/// Returns whether the attributes include `cfg(test)`.
+fn is_test_only(attributes: &[syn::Attribute]) -> bool {
+    let mut lists = attributes.iter().flat_map(|it| it.meta.require_list());
+    lists.any(|list| list.path.is_ident("cfg") && list.tokens.to_string() == "test")
 }
 
 /// Returns whether `item` implements `Debug` or `Display`.
 fn is_formatting_impl(item: &syn::ItemImpl) -> bool {
-    let name = item
-        .trait_
-        .as_ref()
-        .and_then(|(_, path, _)| path.segments.last());
+    let name = item.trait_.as_ref().and_then(|it| it.1.segments.last());
     name.is_some_and(|name| name.ident == "Debug" || name.ident == "Display")
-}
-
-/// Returns whether `condition` is always false in builds without the `museum` feature.
-fn requires_injected_bug(condition: &Expr) -> bool {
-    match condition {
-        Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => {
-            requires_injected_bug(&both.left) || requires_injected_bug(&both.right)
-        }
-        Expr::Call(call) => matches!(&*call.func, Expr::Path(function)
-            if function.path.segments.last().is_some_and(|it| it.ident == "planted" || it.ident == "strikes")),
-        _ => false,
-    }
 }
 
 /// Returns whether `expression` contains a `let` binding, which cannot be wrapped in parentheses.
@@ -494,11 +344,12 @@ mod tests {
     #[test]
     fn code_of_injected_bugs_is_not_mutated() {
         let text = "fn f(a: u64) -> bool { \
-                    if a > 1 && museum::strikes(Bug::X) { go(); } else if !museum::strikes(Bug::Y) { stay(); } \
-                    a < 2 || a == 3 && museum::planted(Bug::Z) }";
+                    failpoint!(X if a > 1 => return true); \
+                    failpoint!(hook wal::go(a + 1)); \
+                    a < 2 }";
         let found = in_file(Path::new("x.rs"), text).unwrap();
         let found: Vec<_> = found.iter().map(|it| it.from.as_str()).collect();
-        assert_eq!(found, ["stay();", "a < 2"]);
+        assert_eq!(found, ["a < 2"]);
     }
 
     #[test]
@@ -514,18 +365,5 @@ mod tests {
                 "core/src/x.rs:1 `a < 2` -> `(a) <= (2)`",
             ]
         );
-    }
-
-    #[test]
-    fn conditions_with_side_effects_are_detected() {
-        for (condition, is_compared) in [
-            ("rest.any(is_new)", false),
-            ("a > 1 && !rest.all(is_new)", false),
-            ("self.rest.iter().any(is_new)", true),
-            ("self.rest.any(is_new)", true),
-            ("rest.pop().is_some()", false),
-        ] {
-            assert_eq!(is_side_effect_free(condition), is_compared, "{condition}");
-        }
     }
 }

@@ -14,9 +14,11 @@
 mod accepted;
 mod baseline;
 mod copy;
+mod exclusions;
 mod find;
-mod output;
+mod io;
 mod results;
+mod side_effects;
 mod simulator;
 mod table;
 mod tester;
@@ -30,7 +32,7 @@ use accepted::Accepted;
 use baseline::Baseline;
 use copy::SourceCopy;
 use find::Mutant;
-use output::emit;
+use io::emit;
 use results::{Outcome, Results};
 use simulator::Simulator;
 use tester::MutantTester;
@@ -79,6 +81,10 @@ struct Arguments {
 /// The highest percentage of surviving mutants for which the tool still exits with 0.
 const SURVIVORS_PERCENT_MAX: usize = 5;
 
+/// The root of the workspace, for the tests that compare this tool with the core's source.
+#[cfg(test)]
+const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match run(&arguments) {
@@ -118,27 +124,17 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         let selected: Vec<_> = mutants.iter().filter(should_test).collect();
         test_mutants(arguments, &copy, binary, &selected, &mut results)?;
     }
-    let names: Vec<_> = mutants
-        .iter()
-        .map(|mutant| (mutant, mutant.name()))
-        .collect();
-    let expected_survivors = names
-        .iter()
-        .filter_map(|(mutant, name)| Some((*mutant, accepted.reason(name)?)));
-    let counted = names
-        .iter()
-        .filter(|(_, name)| accepted.reason(name).is_none());
-    let outcomes: Vec<_> = counted
-        .filter_map(|(mutant, name)| Some((*mutant, results.get(name)?)))
-        .collect();
-    table::print(&outcomes, &expected_survivors.collect::<Vec<_>>());
-    let (killed, total) = (
-        outcomes
-            .iter()
-            .filter(|(_, outcome)| outcome.is_killed())
-            .count(),
-        outcomes.len(),
-    );
+    let (mut outcomes, mut expected_survivors) = (Vec::new(), Vec::new());
+    for mutant in &mutants {
+        let name = mutant.name();
+        match accepted.reason(&name) {
+            Some(reason) => expected_survivors.push((mutant, reason)),
+            None => outcomes.extend(results.get(&name).map(|outcome| (mutant, outcome))),
+        }
+    }
+    table::print(&outcomes, &expected_survivors);
+    let total = outcomes.len();
+    let killed = outcomes.iter().filter(|(_, it)| it.is_killed()).count();
     let percent = killed as f64 * 100.0 / total.max(1) as f64;
     emit(format_args!(
         "{killed} of {total} mutants killed ({percent:.1}%)"
@@ -158,15 +154,10 @@ fn test_mutants(
     let root = arguments.root.clone();
     let runs = baseline::runs(&root, arguments.seeds, arguments.scenario_seeds)?;
     let simulator = Simulator { binary, root };
-    let survey = Baseline::new(
-        &simulator,
-        &runs,
-        jobs,
-        &copy.directory.join("survey.jsonl"),
-    )?;
+    let cache = copy.directory.join("survey.jsonl");
     let tester = MutantTester {
         simulator: &simulator,
-        baseline: &survey,
+        baseline: &Baseline::new(&simulator, &runs, jobs, &cache)?,
         events_max: arguments.events * 1_000_000,
         jobs,
     };

@@ -7,10 +7,13 @@ use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+
+use crate::io::error_on;
 
 /// The result of testing one mutant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "end", rename_all = "lowercase")]
 pub(crate) enum Outcome {
     /// A run failed with the mutant enabled.
     Killed {
@@ -30,6 +33,14 @@ pub(crate) enum Outcome {
     Unreached,
 }
 
+/// One line of the results file.
+#[derive(Serialize, Deserialize)]
+struct Line {
+    mutant: String,
+    #[serde(flatten)]
+    outcome: Outcome,
+}
+
 /// The known outcomes by mutant name, and the file to which new ones are appended.
 #[derive(Debug)]
 pub(crate) struct Results {
@@ -40,37 +51,6 @@ pub(crate) struct Results {
 impl Outcome {
     pub(crate) fn is_killed(&self) -> bool {
         matches!(self, Self::Killed { .. })
-    }
-
-    fn to_json(&self, mutant: &str) -> Value {
-        match self {
-            Self::Killed { by, all, run } => {
-                json!({"mutant": mutant, "end": "killed", "by": by, "all": all, "run": run})
-            }
-            Self::Unnoticed { runs, changed } => {
-                json!({"mutant": mutant, "end": "unnoticed", "runs": runs, "changed": changed})
-            }
-            Self::Unchanged => json!({"mutant": mutant, "end": "unchanged"}),
-            Self::Unreached => json!({"mutant": mutant, "end": "unreached"}),
-        }
-    }
-
-    fn read(line: &Value) -> Option<Self> {
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let number = |name: &str| usize::try_from(line[name].as_u64()?).ok();
-        Some(match line["end"].as_str()? {
-            "killed" => Self::Killed {
-                by: text(&line["by"])?,
-                all: line["all"].as_array()?.iter().filter_map(text).collect(),
-                run: text(&line["run"])?,
-            },
-            "unnoticed" => Self::Unnoticed {
-                runs: number("runs")?,
-                changed: number("changed")?,
-            },
-            "unchanged" => Self::Unchanged,
-            _ => Self::Unreached,
-        })
     }
 }
 
@@ -101,16 +81,11 @@ impl Results {
     /// Loads the outcomes of earlier runs from `path`, and opens the file for appending.
     pub(crate) fn open(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).unwrap_or_default();
-        let lines = text
-            .lines()
-            .filter_map(|line| serde_json::from_str(line).ok());
-        let known = lines.filter_map(|line: Value| {
-            Some((line["mutant"].as_str()?.to_owned(), Outcome::read(&line)?))
-        });
+        let lines = text.lines().flat_map(serde_json::from_str::<Line>);
         let file = OpenOptions::new().create(true).append(true).open(path);
         Ok(Self {
-            outcomes: known.collect(),
-            file: file.map_err(|error| format!("{}: {error}", path.display()))?,
+            outcomes: lines.map(|line| (line.mutant, line.outcome)).collect(),
+            file: file.map_err(error_on(path))?,
         })
     }
 
@@ -119,8 +94,28 @@ impl Results {
     }
 
     pub(crate) fn add(&mut self, mutant: String, outcome: Outcome) -> Result<(), String> {
-        let written = writeln!(self.file, "{}", outcome.to_json(&mutant));
-        self.outcomes.insert(mutant, outcome);
-        written.map_err(|error| format!("cannot save the results: {error}"))
+        let line = Line { mutant, outcome };
+        let json = serde_json::to_value(&line).expect("an outcome is serializable");
+        self.outcomes.insert(line.mutant, line.outcome);
+        writeln!(self.file, "{json}").map_err(|error| format!("cannot save the results: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_file_keeps_its_format() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let outcome = Outcome::Unnoticed {
+            runs: 1,
+            changed: 2,
+        };
+        let open = || Results::open(file.path()).unwrap();
+        open().add("m".to_owned(), outcome.clone()).unwrap();
+        let line = r#"{"changed":2,"end":"unnoticed","mutant":"m","runs":1}"#;
+        assert_eq!(crate::io::read(file.path()).unwrap().trim_end(), line);
+        assert_eq!(open().get("m"), Some(&outcome));
     }
 }

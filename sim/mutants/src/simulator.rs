@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::io::error_on;
+
 /// The resident memory limit of a child process, in 4 KiB pages. No correct run needs this much.
 const MEMORY_PAGES_MAX: u64 = (2 << 30) / 4096;
 /// The CPU time that a child process may use without printing a line, in clock ticks (10 ms). The
@@ -32,9 +34,9 @@ pub(crate) enum ProcessExit {
     /// The process crashed or exited with an error.
     Aborted,
     /// The watchdog killed the process for exceeding the CPU time limit.
-    Endless,
+    TimedOut,
     /// The watchdog killed the process for exceeding the memory limit.
-    Insatiable,
+    OutOfMemory,
 }
 
 impl Simulator {
@@ -46,7 +48,7 @@ impl Simulator {
         runs: &[&str],
         mut on_line: impl FnMut(Value),
     ) -> Result<ProcessExit, String> {
-        let failed = |error: std::io::Error| format!("{}: {error}", self.binary.display());
+        let failed = &error_on(&self.binary);
         let number = mutant.map(|number| number.to_string());
         let mut child = Command::new(&self.binary)
             .current_dir(&self.root)
@@ -86,8 +88,8 @@ impl Simulator {
                         if is_hung || resident_pages(&child) > MEMORY_PAGES_MAX {
                             child.kill().and_then(|()| child.wait()).map_err(failed)?;
                             return Ok(match is_hung {
-                                true => ProcessExit::Endless,
-                                false => ProcessExit::Insatiable,
+                                true => ProcessExit::TimedOut,
+                                false => ProcessExit::OutOfMemory,
                             });
                         }
                     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::find::Mutant;
-use crate::output::emit;
+use crate::io::emit;
 use crate::results::{Outcome, label};
 
 /// Kill counts for one group of properties, such as `raft`.
@@ -25,10 +25,7 @@ pub(crate) fn print(outcomes: &[(&Mutant, &Outcome)], accepted: &[(&Mutant, &str
         let Outcome::Killed { by, all, .. } = outcome else {
             continue;
         };
-        let groups: BTreeSet<_> = all
-            .iter()
-            .map(|property| property_group(property))
-            .collect();
+        let groups: BTreeSet<_> = all.iter().map(|it| property_group(it)).collect();
         rows.entry(property_group(by)).or_default().first += 1;
         for name in &groups {
             let row = rows.entry(name).or_default();
@@ -42,14 +39,9 @@ pub(crate) fn print(outcomes: &[(&Mutant, &Outcome)], accepted: &[(&Mutant, &str
     emit("Mutants that each property group kills: in total, before any other group, and alone.");
     emit("group             total  first  alone");
     for (name, row) in &rows {
-        let Row {
-            total: broken,
-            first,
-            alone,
-        } = row;
-        let name = label(name);
+        let (name, total, first, alone) = (label(name), row.total, row.first, row.alone);
         emit(format_args!(
-            "{name:<14}  {broken:>7}  {first:>5}  {alone:>5}"
+            "{name:<14}  {total:>7}  {first:>5}  {alone:>5}"
         ));
     }
     emit("");

@@ -6,7 +6,7 @@ use std::sync::mpsc::channel;
 use crate::baseline::Baseline;
 use crate::find::Mutant;
 use crate::results::Outcome;
-use crate::simulator::{self, Simulator};
+use crate::simulator::{ProcessExit, Simulator};
 
 /// The simulator, baseline and limits with which mutants are tested.
 #[derive(Debug)]
@@ -70,24 +70,24 @@ impl MutantTester<'_> {
                 passed += 1;
             }
         })?;
+        if let Some(killed) = killed {
+            return Ok(killed);
+        }
         let by = match exit {
-            _ if killed.is_some() => return Ok(killed.expect("the match guard checked `killed`")),
-            simulator::ProcessExit::Done => {
+            ProcessExit::Done => {
                 return Ok(Outcome::Unnoticed {
                     runs: passed,
                     changed: affected,
                 });
             }
-            simulator::ProcessExit::Aborted => "abort",
-            simulator::ProcessExit::Endless => "no end",
-            simulator::ProcessExit::Insatiable => "no end of memory",
+            ProcessExit::Aborted => "abort",
+            ProcessExit::TimedOut => "no end",
+            ProcessExit::OutOfMemory => "no end of memory",
         };
         Ok(Outcome::Killed {
             by: by.to_owned(),
             all: vec![by.to_owned()],
-            run: runs
-                .get(passed)
-                .map_or_else(String::new, |run| (*run).to_owned()),
+            run: runs.get(passed).copied().unwrap_or_default().to_owned(),
         })
     }
 }

@@ -1,0 +1,94 @@
+//! The parts of the core that are not mutated.
+//!
+//! These lists match the core's source as text, so the compiler cannot keep them up to date. The
+//! tests below fail if an entry no longer matches anything.
+
+use std::path::Path;
+
+/// Files and directories in `core/src` that no simulated cluster runs, or that never change state:
+/// operator tools, error messages, request validation that the server does before calling the node,
+/// injected bugs and test support.
+const PATHS: &[&str] = &[
+    "apply/entry",
+    "checkpoint/bolt/check.rs",
+    "checkpoint/bolt/checksum.rs",
+    "checkpoint/error.rs",
+    "checkpoint/json.rs",
+    "checkpoint/snap/mod.rs",
+    "checkpoint/stream.rs",
+    "checkpoint/version.rs",
+    "compat.rs",
+    "config.rs",
+    "disk.rs",
+    "error",
+    "lease/property_tests.rs",
+    "lib.rs",
+    "member/escape.rs",
+    "member/url",
+    "member/version.rs",
+    "museum",
+    "node/check.rs",
+    "node/force_new_cluster.rs",
+    "node/measure.rs",
+    "node/versions.rs",
+    "offline/mod.rs",
+    "request",
+    "testing",
+    "types.rs",
+    "wal/error.rs",
+    "wal/skip.rs",
+    "watch/model",
+];
+
+/// Functions that only report memory usage.
+const FUNCTIONS: &[&str] = &["len_max", "memory_bytes"];
+
+/// Substrings of code that concerns metrics or memory capacity.
+const PATTERNS: &[&str] = &[
+    ".metrics",
+    ".txn_counts.",
+    "shrink_to",
+    "_capacity(",
+    "reserve",
+    "black_box",
+];
+
+/// Returns whether `file`, a path relative to `core/src`, is test code or is listed in [`PATHS`].
+pub(crate) fn excludes_file(file: &Path) -> bool {
+    let is_test = file.iter().any(|it| it == "tests" || it == "tests.rs");
+    is_test || PATHS.iter().any(|path| file.starts_with(path))
+}
+
+/// Returns whether the code `source` in `function` must not be mutated.
+pub(crate) fn excludes_code(function: &str, source: &str) -> bool {
+    FUNCTIONS.contains(&function) || PATTERNS.iter().any(|it| source.contains(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{WORKSPACE, find};
+
+    #[test]
+    fn every_excluded_path_exists() {
+        let sources = Path::new(WORKSPACE).join("core/src");
+        let stale: Vec<_> = PATHS
+            .iter()
+            .filter(|it| !sources.join(it).exists())
+            .collect();
+        assert!(stale.is_empty(), "not in core/src: {stale:?}");
+    }
+
+    #[test]
+    fn every_excluded_function_and_pattern_removes_a_mutant() {
+        let all = find::candidates(Path::new(WORKSPACE)).unwrap();
+        let functions = FUNCTIONS
+            .iter()
+            .filter(|name| all.iter().all(|it| it.function != **name));
+        let patterns = PATTERNS
+            .iter()
+            .filter(|text| all.iter().all(|it| !it.from.contains(**text)));
+        let stale: Vec<_> = functions.chain(patterns).collect();
+        assert!(stale.is_empty(), "no mutant in core/src matches {stale:?}");
+    }
+}

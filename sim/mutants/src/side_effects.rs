@@ -1,0 +1,91 @@
+//! A heuristic that decides from its source text whether a condition has side effects.
+//!
+//! The baseline runs evaluate an extra condition per mutant, to learn whether the mutant would
+//! change the run. Such a condition must not change the run itself.
+
+/// Syntax and standard library calls that mutate state or return early.
+const MUTATING_CODE: &[&str] = &[
+    "&mut",
+    "?",
+    "mem::",
+    ".append",
+    ".clear",
+    ".drain",
+    ".entry(",
+    ".extend",
+    ".insert",
+    ".next",
+    ".pop",
+    ".push",
+    ".remove",
+    ".replace",
+    ".retain",
+    ".send",
+    ".set",
+    ".split_off",
+    ".swap",
+    ".take(",
+    ".try_",
+    ".truncate",
+    ".write",
+    "_mut(",
+];
+
+/// The prefixes of calls to the core's own methods that mutate state.
+const MUTATING_CORE_CALLS: &[&str] = &[
+    ".add(",
+    ".advance",
+    ".allocate",
+    ".compress",
+    ".confirm",
+    ".decode",
+    ".make",
+    ".put",
+    ".start",
+];
+
+/// Returns whether `condition` can be evaluated an extra time without side effects.
+pub(crate) fn is_side_effect_free(condition: &str) -> bool {
+    let mut mutating = MUTATING_CODE.iter().chain(MUTATING_CORE_CALLS);
+    !mutating.any(|it| condition.contains(it)) && !consumes_iterator(condition)
+}
+
+/// Returns whether `condition` calls a method such as `any` directly on a variable. The variable is
+/// then an iterator, which an extra evaluation would advance.
+fn consumes_iterator(condition: &str) -> bool {
+    const CALLS: &[&str] = &[".all(", ".any(", ".find(", ".find_map(", ".position("];
+    let mut matches = CALLS.iter().flat_map(|call| condition.match_indices(call));
+    matches.any(|(offset, _)| {
+        let before = &condition[..offset];
+        let rest = before.trim_end_matches(|it: char| it.is_alphanumeric() || it == '_');
+        rest.len() < before.len() && !rest.ends_with('.')
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{WORKSPACE, find};
+
+    #[test]
+    fn every_listed_core_call_occurs_in_the_core() {
+        let sources = find::sources(WORKSPACE.as_ref()).unwrap();
+        for call in MUTATING_CORE_CALLS {
+            let is_used = sources.iter().any(|(_, text)| text.contains(call));
+            assert!(is_used, "{call} is not in core/src");
+        }
+    }
+
+    #[test]
+    fn conditions_with_side_effects_are_detected() {
+        for (condition, is_compared) in [
+            ("rest.any(is_new)", false),
+            ("a > 1 && !rest.all(is_new)", false),
+            ("self.rest.iter().any(is_new)", true),
+            ("self.rest.any(is_new)", true),
+            ("rest.pop().is_some()", false),
+        ] {
+            assert_eq!(is_side_effect_free(condition), is_compared, "{condition}");
+        }
+    }
+}
