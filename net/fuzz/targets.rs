@@ -1,4 +1,4 @@
-//! Fuzz targets, shared by the fuzzer and by `tests/fuzz_seeds.rs`, which replays the saved inputs.
+//! Fuzz targets, shared by the fuzzer and by `replay.rs`, which replays the saved inputs.
 //!
 //! A target panics when a property is violated. Any other panic is also a bug.
 

@@ -5,15 +5,15 @@
 //! Instead, EOF is held back only until the response to a `GET` or `HEAD` request is flushed.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
 use http::{Method, Request};
 use hyper::body::Body;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::intercept::{Intercepted, Interceptor};
 
 /// The CPU profiling endpoint. It runs for as long as the client requests, so it must be canceled
 /// when the client disconnects.
@@ -37,17 +37,12 @@ struct State {
 pub struct EofGuard(Arc<State>);
 
 /// A stream whose EOF is held back while an [`EofGuard`] exists.
-#[derive(Debug)]
-pub struct HalfCloseStream<S> {
-    stream: S,
-    state: Arc<State>,
-}
+pub type HalfCloseStream<S> = Intercepted<S, HalfClose>;
 
 impl HalfClose {
     /// Wraps the connection's stream.
     pub fn wrap<S>(&self, stream: S) -> HalfCloseStream<S> {
-        let state = Arc::clone(&self.0);
-        HalfCloseStream { stream, state }
+        Intercepted::new(stream, self.clone())
     }
 
     /// Returns a guard if `request` is served despite EOF. Call this before the handler's future is
@@ -71,62 +66,27 @@ impl Drop for EofGuard {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for HalfCloseStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let result = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        let is_eof = match &result {
-            Ok(()) => buffer.filled().len() == before,
+impl Interceptor for HalfClose {
+    fn on_read(&mut self, context: &Context<'_>, read: Result<usize, &io::Error>) -> Poll<()> {
+        let is_eof = match read {
+            Ok(bytes) => bytes == 0,
             // A TLS peer closed the connection without sending close_notify.
             Err(error) => error.kind() == io::ErrorKind::UnexpectedEof,
         };
+        let state = &self.0;
         if is_eof {
-            self.state.reader.register(context.waker());
-            if self.state.guards.load(Ordering::SeqCst) > 0
-                || self.state.needs_flush.load(Ordering::SeqCst)
-            {
+            state.reader.register(context.waker());
+            if state.guards.load(Ordering::SeqCst) > 0 || state.needs_flush.load(Ordering::SeqCst) {
                 return Poll::Pending;
             }
         }
-        Poll::Ready(result)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for HalfCloseStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        Poll::Ready(())
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-        if self.state.needs_flush.swap(false, Ordering::SeqCst) {
-            self.state.reader.wake();
+    fn on_flush(&mut self) {
+        if self.0.needs_flush.swap(false, Ordering::SeqCst) {
+            self.0.reader.wake();
         }
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

@@ -2,15 +2,49 @@
 //!
 //! Both the client and the peer protocol are wire-compatible with etcd. This crate only encodes,
 //! decodes and transfers messages; it contains no storage or consensus logic.
+//!
+//! - [`client`] is a client for the etcd v3 API, with failover and retries.
+//! - [`grpc`] holds the generated client and server stubs.
+//! - [`peer`] carries Raft messages and snapshots between members (etcd's rafthttp protocol).
+//! - `tls` applies etcd's certificate rules on top of rustls.
+//!
+//! # Example
+//!
+//! Encode a Raft message for a peer stream, and decode it as the receiving member does:
+//!
+//! ```
+//! use bytes::BytesMut;
+//! use quorate_core::MemberId;
+//! use quorate_net::peer::{Decoder, Stream};
+//! use quorate_proto::raftpb::{Message, MessageType};
+//!
+//! let vote = Message {
+//!     r#type: MessageType::MsgVote.into(),
+//!     from: 1,
+//!     to: 2,
+//!     term: 7,
+//!     ..Message::default()
+//! };
+//! let mut wire = BytesMut::new();
+//! Stream::Message.encode_heartbeat(&mut wire);
+//! Stream::Message.encode(&vote, &mut wire);
+//!
+//! let mut received = Vec::new();
+//! Decoder::new(Stream::Message, MemberId(2), MemberId(1)).decode(&mut wire, &mut received)?;
+//! assert_eq!(received, [vote]); // The decoder skips stream heartbeats.
+//! # Ok::<(), quorate_net::peer::DecodeError>(())
+//! ```
 #![forbid(unsafe_code)]
 
 pub mod client;
 mod compat;
 pub mod grpc;
+#[doc(hidden)]
 pub mod half_close;
 pub mod http2;
 #[cfg(not(madsim))]
 pub mod http_get;
+mod intercept;
 pub mod peer;
 pub mod rt;
 #[cfg(not(madsim))]

@@ -5,31 +5,16 @@
 
 pub use crate::compat::text::*;
 use std::borrow::Cow;
-use std::fmt;
 
 /// Error for input that is neither valid UTF-8 nor valid UTF-16.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {reason}; save the file as UTF-8 (or as UTF-16 with a byte-order mark)")]
 pub struct EncodingError {
     /// Line number of the invalid input, starting at 1.
     line: usize,
     /// Description of the invalid input.
     reason: String,
 }
-
-impl fmt::Display for EncodingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            line,
-            reason: found,
-        } = self;
-        write!(
-            f,
-            "line {line}: {found}; save the file as UTF-8 (or as UTF-16 with a byte-order mark)"
-        )
-    }
-}
-
-impl std::error::Error for EncodingError {}
 
 /// Decodes the contents of a text file and strips the byte-order mark.
 ///

@@ -1,12 +1,17 @@
-//! Tests of the client library's failover and retry rules, against mock servers.
+//! Tests of the client library's failover and retry rules and of the gRPC stubs, against mock
+//! servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_net::client::{Client, ClientError, Config, Endpoint};
 use quorate_net::grpc::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_net::grpc::etcdserverpb::watch_server::{Watch, WatchServer};
+use quorate_net::grpc::health::{
+    HealthCheckRequest, HealthClient, HealthStatus, ServingStatus, health_reporter,
+};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, KeyValue};
@@ -14,7 +19,32 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::Server;
+use tonic::transport::server::Router;
 use tonic::{Code, Request, Response, Status, Streaming};
+
+const REQUEST_BYTES_MAX: usize = 1000;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Starts serving on an ephemeral port and returns the endpoint.
+async fn serve(router: Router) -> Endpoint {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
+    address.to_string().parse().unwrap()
+}
+
+fn range_response(key: Bytes, count: i64) -> pb::RangeResponse {
+    let kv = KeyValue {
+        key,
+        ..KeyValue::default()
+    };
+    pb::RangeResponse {
+        kvs: vec![kv],
+        count,
+        ..pb::RangeResponse::default()
+    }
+}
 
 /// A mock KV service that fails its first `failures` calls with `code`.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +67,7 @@ impl MockKv {
         self.calls.load(Ordering::SeqCst)
     }
 
-    fn respond<T: Default>(&self) -> Result<Response<T>, Status> {
+    fn respond<T: Default>(&self) -> Reply<T> {
         let call = self.calls.fetch_add(1, Ordering::SeqCst);
         match self.code {
             Some(code) if call < self.failures => Err(Status::new(code, "etcdserver: not now")),
@@ -45,13 +75,9 @@ impl MockKv {
         }
     }
 
-    /// Starts serving on an ephemeral port and returns the endpoint.
     async fn serve(&self) -> Endpoint {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let server = Server::builder().add_service(KvServer::new(self.clone()));
-        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        address.to_string().parse().unwrap()
+        let kv = KvServer::new(self.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
+        serve(Server::builder().add_service(kv)).await
     }
 }
 
@@ -59,55 +85,39 @@ impl MockKv {
 impl Kv for MockKv {
     type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
-    async fn range(
-        &self,
-        _: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.respond()
+    /// Echoes the requested key.
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
+        let echo = range_response(request.into_inner().key, 1);
+        Ok(self.respond()?.map(|()| echo))
     }
 
-    async fn range_stream(
-        &self,
-        _: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, _: Request<pb::RangeRequest>) -> Reply<Self::RangeStreamStream> {
         let (sender, receiver) = mpsc::channel(2);
         for (key, count) in [("a", 0), ("b", 2)] {
-            let kv = KeyValue {
-                key: key.into(),
-                ..KeyValue::default()
-            };
-            let chunk = pb::RangeResponse {
-                kvs: vec![kv],
-                count,
-                ..pb::RangeResponse::default()
-            };
             let chunk = pb::RangeStreamResponse {
-                range_response: Some(chunk),
+                range_response: Some(range_response(key.into(), count)),
             };
             sender.send(Ok(chunk)).await.unwrap();
         }
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    async fn put(&self, _: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(&self, _: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         self.respond()
     }
 
     async fn delete_range(
         &self,
         _: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    ) -> Reply<pb::DeleteRangeResponse> {
         self.respond()
     }
 
-    async fn txn(&self, _: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(&self, _: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         self.respond()
     }
 
-    async fn compact(
-        &self,
-        _: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
+    async fn compact(&self, _: Request<pb::CompactionRequest>) -> Reply<pb::CompactionResponse> {
         self.respond()
     }
 }
@@ -161,10 +171,7 @@ async fn sent_write_is_never_retried() {
         let client = client(vec![failing.serve().await, healthy.serve().await]);
         let error = match writes {
             0 => client.put(pb::PutRequest::default()).await.map(drop),
-            1 => client
-                .delete_range(pb::DeleteRangeRequest::default())
-                .await
-                .map(drop),
+            1 => client.delete_range(Default::default()).await.map(drop),
             _ => client.txn(txn(true)).await.map(drop),
         };
         let error = error.unwrap_err();
@@ -241,6 +248,41 @@ async fn range_stream_chunks_are_merged() {
     assert_eq!((keys, merged.count), (vec![&b"a"[..], &b"b"[..]], 2));
 }
 
+#[tokio::test]
+async fn unary_call_round_trips() {
+    let client = client(vec![MockKv::default().serve().await]);
+    let request = pb::RangeRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let response = client.range(request).await.unwrap();
+    assert_eq!(response, range_response("k".into(), 1));
+}
+
+#[tokio::test]
+async fn oversized_request_is_rejected() {
+    let client = client(vec![MockKv::default().serve().await]);
+    let put = |bytes: usize| pb::PutRequest {
+        value: vec![0; bytes].into(),
+        ..Default::default()
+    };
+    client.put(put(REQUEST_BYTES_MAX / 2)).await.unwrap();
+    let error = client.put(put(REQUEST_BYTES_MAX)).await.unwrap_err();
+    assert_eq!(error.code(), Code::OutOfRange);
+}
+
+#[tokio::test]
+async fn health_check_returns_reported_status() {
+    let (reporter, health) = health_reporter();
+    reporter
+        .set_service_status("", ServingStatus::NotServing)
+        .await;
+    let client = client(vec![serve(Server::builder().add_service(health)).await]);
+    let mut health = HealthClient::new(client.channel().await.unwrap().1);
+    let response = health.check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(response.get_ref().status(), HealthStatus::NotServing);
+}
+
 /// A mock watch service. It confirms each watcher and sends one event at the start revision, and
 /// then breaks the stream if it is the first one.
 #[derive(Clone, Debug)]
@@ -257,7 +299,7 @@ impl Watch for MockWatch {
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Reply<Self::WatchStream> {
         let is_first = self.streams.fetch_add(1, Ordering::SeqCst) == 0;
         let mut requests = request.into_inner();
         let (sender, receiver) = mpsc::channel(8);
@@ -304,12 +346,8 @@ async fn watch_resumes_after_last_revision_when_stream_breaks() {
         streams: Arc::default(),
         start_revisions,
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = listener.local_addr().unwrap().to_string();
     let server = Server::builder().add_service(WatchServer::new(service));
-    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-
-    let client = client(vec![endpoint.parse().unwrap()]);
+    let client = client(vec![serve(server).await]);
     let mut watches = client.watches();
     let request = pb::WatchCreateRequest {
         key: "k".into(),

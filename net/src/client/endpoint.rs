@@ -14,9 +14,9 @@ use http::uri::InvalidUri;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Channel;
 
-use super::security::{BoxedStream, Security, TlsPolicy, TlsRejection};
+use super::security::{Security, TlsPolicy, TlsRejection};
 use super::target::{self, Target};
-use crate::rt::{Executor, Stream, TcpStream};
+use crate::rt::{BoxedStream, Executor, Stream, TcpStream};
 
 /// Lower bound on the keepalive ping interval, as in Go's gRPC client. etcd treats frequent pings
 /// as abuse and closes the connection, which would fail a call that is waiting for a lock.
@@ -139,10 +139,8 @@ impl Endpoint {
             async move {
                 let opened = async {
                     let secure = |stream| security.secure(tls_policy, target.host(), stream, slot);
-                    target
-                        .open_secured(tls_policy, secure)
-                        .await
-                        .map(TokioIo::new)
+                    let stream = target.open_secured(tls_policy, secure).await?;
+                    io::Result::Ok(TokioIo::new(stream))
                 };
                 let opened = tokio::time::timeout(timeout, opened).await;
                 opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -198,7 +196,7 @@ impl Target {
                 if tls_policy == TlsPolicy::IfSupported
                     && error.kind() == io::ErrorKind::Unsupported =>
             {
-                Ok(Box::pin(self.open().await?))
+                Ok(Box::new(self.open().await?))
             }
             secured => secured,
         }

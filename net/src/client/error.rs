@@ -67,51 +67,23 @@ impl ClientError {
 #[cfg(test)]
 mod tests {
     use std::io;
-    use std::pin::Pin;
-    use std::task::{Context, Poll};
 
     use hyper_util::rt::TokioIo;
     use quorate_proto::etcdserverpb as pb;
-    use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
     use tonic::transport::Endpoint;
 
     use super::*;
     use crate::grpc::etcdserverpb::kv_client::KvClient;
 
-    /// A stream whose peer is gone: writes fail, and reads never complete.
-    struct BrokenStream;
-
-    impl AsyncRead for BrokenStream {
-        fn poll_read(
-            self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            _: &mut ReadBuf<'_>,
-        ) -> Poll<io::Result<()>> {
-            Poll::Pending
-        }
-    }
-
-    impl AsyncWrite for BrokenStream {
-        fn poll_write(
-            self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            _: &[u8],
-        ) -> Poll<io::Result<usize>> {
-            Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()))
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
-
     #[tokio::test]
     async fn broken_connection_maps_to_unavailable() {
-        let connector = tower::service_fn(async |_| Ok::<_, io::Error>(TokioIo::new(BrokenStream)));
+        // Writes fail because the other end is gone, and reads never complete.
+        let (reader, _open) = tokio::io::duplex(1);
+        let (writer, _) = tokio::io::duplex(1);
+        let mut stream = Some(TokioIo::new(tokio::io::join(reader, writer)));
+        let connector = tower::service_fn(move |_| {
+            std::future::ready(stream.take().ok_or(io::Error::other("reconnected")))
+        });
         let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
         let mut kv = KvClient::new(channel);
         let call = kv.range(pb::RangeRequest::default()).await;

@@ -13,12 +13,10 @@
 
 #[cfg(not(madsim))]
 mod alert;
-mod auth;
-mod concurrency;
+mod calls;
 mod endpoint;
 mod error;
 mod login;
-mod members;
 mod security;
 mod target;
 mod watch;
@@ -27,11 +25,10 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status};
 
 use endpoint::Connection;
 pub use endpoint::{Endpoint, EndpointError};
@@ -40,12 +37,6 @@ use error::normalize_status;
 pub use login::User;
 pub use security::Security;
 pub use watch::Watches;
-
-use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
-use crate::grpc::etcdserverpb::kv_client::KvClient;
-use crate::grpc::etcdserverpb::lease_client::LeaseClient;
-use crate::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::grpc::etcdserverpb::watch_client::WatchClient;
 
 /// Delay before retrying after every endpoint has failed. Same as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -158,26 +149,24 @@ impl Client {
         if let Some(connection) = &*connection {
             return Ok(connection.clone());
         }
-        let new_connection = self.config.endpoints[index]
-            .connect(
-                self.config.dial_timeout,
-                self.config.keep_alive,
-                &self.config.security,
-            )
-            .await?;
+        let (config, endpoint) = (&self.config, &self.config.endpoints[index]);
+        let connecting = endpoint.connect(config.dial_timeout, config.keep_alive, &config.security);
+        let new_connection = connecting.await?;
         *connection = Some(new_connection.clone());
         Ok(new_connection)
     }
 
-    /// Makes a call. If the server rejects the auth token, logs in and retries once.
-    async fn call<T, F>(
+    /// Makes a call with `message`. If the server rejects the auth token, logs in and retries once.
+    async fn call<M: Clone, T, F>(
         &self,
         policy: RetryPolicy,
-        call: impl Fn(Channel) -> F,
+        message: M,
+        send: impl Fn(Channel, Request<M>) -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        let call = |channel| send(channel, self.request(message.clone()));
         let timeout = self.config.call_timeout;
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
         match self.call_with_failover(deadline, policy, &call).await {
@@ -267,252 +256,6 @@ impl Client {
             .metadata_mut()
             .insert("hasleader", MetadataValue::from_static("true"));
         request
-    }
-
-    fn kv(&self, channel: Channel) -> KvClient<Channel> {
-        KvClient::new(channel)
-            .max_decoding_message_size(self.config.response_bytes_max)
-            .max_encoding_message_size(self.config.request_bytes_max)
-    }
-
-    /// Reads a key or a range of keys.
-    pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(request.clone());
-            async move { self.kv(channel).range(request).await }
-        })
-        .await
-    }
-
-    /// Reads a range with the streaming RPC and merges the chunks into one response.
-    pub async fn range_stream(
-        &self,
-        request: pb::RangeRequest,
-    ) -> Result<pb::RangeResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(request.clone());
-            async move {
-                let mut chunks = self.kv(channel).range_stream(request).await?.into_inner();
-                let mut merged = pb::RangeResponse::default();
-                while let Some(chunk) = chunks.message().await? {
-                    let chunk = chunk.range_response.unwrap_or_default();
-                    merged.header = chunk.header.or(merged.header);
-                    merged.kvs.extend(chunk.kvs);
-                    merged.more |= chunk.more;
-                    merged.count = merged.count.max(chunk.count);
-                }
-                Ok(Response::new(merged))
-            }
-        })
-        .await
-    }
-
-    /// Writes a key.
-    pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request.clone());
-            async move { self.kv(channel).put(request).await }
-        })
-        .await
-    }
-
-    /// Deletes keys.
-    pub async fn delete_range(
-        &self,
-        request: pb::DeleteRangeRequest,
-    ) -> Result<pb::DeleteRangeResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request.clone());
-            async move { self.kv(channel).delete_range(request).await }
-        })
-        .await
-    }
-
-    /// Executes a transaction. A read-only transaction is retried like a read.
-    pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
-        let is_range = |operation: &pb::RequestOp| {
-            matches!(
-                operation.request,
-                Some(pb::request_op::Request::RequestRange(_))
-            )
-        };
-        let only_reads = request.success.iter().chain(&request.failure).all(is_range);
-        let policy = if only_reads {
-            RetryPolicy::Idempotent
-        } else {
-            RetryPolicy::AtMostOnce
-        };
-        self.call(policy, |channel| {
-            let request = self.request(request.clone());
-            async move { self.kv(channel).txn(request).await }
-        })
-        .await
-    }
-
-    /// Compacts the key history up to a revision.
-    pub async fn compact(
-        &self,
-        request: pb::CompactionRequest,
-    ) -> Result<pb::CompactionResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request);
-            async move { self.kv(channel).compact(request).await }
-        })
-        .await
-    }
-
-    /// Grants a lease.
-    pub async fn lease_grant(
-        &self,
-        request: pb::LeaseGrantRequest,
-    ) -> Result<pb::LeaseGrantResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request);
-            async move { LeaseClient::new(channel).lease_grant(request).await }
-        })
-        .await
-    }
-
-    /// Revokes a lease.
-    pub async fn lease_revoke(
-        &self,
-        request: pb::LeaseRevokeRequest,
-    ) -> Result<pb::LeaseRevokeResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request);
-            async move { LeaseClient::new(channel).lease_revoke(request).await }
-        })
-        .await
-    }
-
-    /// Returns the remaining TTL of a lease.
-    pub async fn lease_time_to_live(
-        &self,
-        request: pb::LeaseTimeToLiveRequest,
-    ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(request);
-            async move { LeaseClient::new(channel).lease_time_to_live(request).await }
-        })
-        .await
-    }
-
-    /// Lists all leases.
-    pub async fn lease_leases(&self) -> Result<pb::LeaseLeasesResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(pb::LeaseLeasesRequest {});
-            async move { LeaseClient::new(channel).lease_leases(request).await }
-        })
-        .await
-    }
-
-    /// Opens a lease keep-alive stream, which yields one response per request, in order.
-    pub async fn lease_keep_alive(
-        &self,
-        requests: tokio::sync::mpsc::Receiver<pb::LeaseKeepAliveRequest>,
-    ) -> Result<Streaming<pb::LeaseKeepAliveResponse>, ClientError> {
-        let channel = self.any_connection().await?;
-        let requests =
-            self.request_with_leader(tokio_stream::wrappers::ReceiverStream::new(requests));
-        let response = LeaseClient::new(channel).lease_keep_alive(requests).await;
-        response
-            .map(Response::into_inner)
-            .map_err(ClientError::from)
-    }
-
-    /// Opens a watch stream. The stream fails if the serving member loses its leader.
-    pub async fn watch(
-        &self,
-        requests: tokio::sync::mpsc::Receiver<pb::WatchRequest>,
-    ) -> Result<Streaming<pb::WatchResponse>, ClientError> {
-        let channel = self.any_connection().await?;
-        let requests =
-            self.request_with_leader(tokio_stream::wrappers::ReceiverStream::new(requests));
-        let mut client =
-            WatchClient::new(channel).max_decoding_message_size(self.config.response_bytes_max);
-        let response = client.watch(requests).await;
-        response
-            .map(Response::into_inner)
-            .map_err(ClientError::from)
-    }
-
-    /// Lists the members of the cluster.
-    pub async fn member_list(
-        &self,
-        linearizable: bool,
-    ) -> Result<pb::MemberListResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(pb::MemberListRequest { linearizable });
-            async move { ClusterClient::new(channel).member_list(request).await }
-        })
-        .await
-    }
-
-    /// Returns the status of the member at the current endpoint.
-    pub async fn status(&self) -> Result<pb::StatusResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(pb::StatusRequest {});
-            async move { MaintenanceClient::new(channel).status(request).await }
-        })
-        .await
-    }
-
-    /// Returns the hash of the key history up to `revision`. Zero means the current revision.
-    pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(pb::HashKvRequest { revision });
-            async move { MaintenanceClient::new(channel).hash_kv(request).await }
-        })
-        .await
-    }
-
-    /// Streams a snapshot from the member at the current endpoint: the database in chunks, followed
-    /// by its digest.
-    pub async fn snapshot(&self) -> Result<Streaming<pb::SnapshotResponse>, ClientError> {
-        self.call(RetryPolicy::Idempotent, |channel| {
-            let request = self.request(pb::SnapshotRequest {});
-            async move { MaintenanceClient::new(channel).snapshot(request).await }
-        })
-        .await
-    }
-
-    /// Lists, raises or clears alarms.
-    pub async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request);
-            async move { MaintenanceClient::new(channel).alarm(request).await }
-        })
-        .await
-    }
-
-    /// Defragments the member at the current endpoint, releasing unused space.
-    pub async fn defragment(&self) -> Result<pb::DefragmentResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(pb::DefragmentRequest {});
-            async move { MaintenanceClient::new(channel).defragment(request).await }
-        })
-        .await
-    }
-
-    /// Validates, enables or cancels a downgrade of the cluster version.
-    pub async fn downgrade(
-        &self,
-        request: pb::DowngradeRequest,
-    ) -> Result<pb::DowngradeResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(request.clone());
-            async move { MaintenanceClient::new(channel).downgrade(request).await }
-        })
-        .await
-    }
-
-    /// Transfers leadership to `target_id`. The member at the current endpoint must be the leader.
-    pub async fn move_leader(&self, target_id: u64) -> Result<pb::MoveLeaderResponse, ClientError> {
-        self.call(RetryPolicy::AtMostOnce, |channel| {
-            let request = self.request(pb::MoveLeaderRequest { target_id });
-            async move { MaintenanceClient::new(channel).move_leader(request).await }
-        })
-        .await
     }
 
     /// Fetches the first endpoint's metrics, in the Prometheus text format.

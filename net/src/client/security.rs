@@ -10,12 +10,9 @@
 
 use std::fmt;
 use std::io;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
-use tokio::io::{AsyncRead, AsyncWrite};
-
-use crate::rt::Stream;
+use crate::rt::{BoxedStream, Stream};
 
 #[cfg(not(madsim))]
 pub use self::real::Security;
@@ -36,14 +33,6 @@ pub(super) enum TlsPolicy {
     IfSupported,
 }
 
-/// A bidirectional byte stream.
-pub(super) trait Duplex: AsyncRead + AsyncWrite + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
-
-/// A plaintext or TLS connection that is ready for HTTP.
-pub(super) type BoxedStream = Pin<Box<dyn Duplex>>;
-
 /// Shared slot for the reason why a server rejected this client with a TLS alert. See `alert.rs`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TlsRejection(Arc<OnceLock<String>>);
@@ -63,6 +52,7 @@ impl TlsRejection {
 mod real {
     use super::super::alert::AlertRecorder;
     use super::*;
+    use crate::intercept::Intercepted;
     use crate::tls::{self, ClientTls, TlsError, TlsInfo};
 
     /// ALPN protocol ID for gRPC.
@@ -109,10 +99,13 @@ mod real {
             rejection: TlsRejection,
         ) -> io::Result<BoxedStream> {
             if !self.is_tls(tls_policy) {
-                return Ok(Box::pin(stream));
+                return Ok(Box::new(stream));
             }
             match self.client()?.connect(host, stream).await {
-                Ok(stream) => Ok(Box::pin(AlertRecorder::new(stream, rejection))),
+                Ok(stream) => {
+                    let recorder = AlertRecorder(Some(rejection));
+                    Ok(Box::new(Intercepted::new(stream, recorder)))
+                }
                 Err(error) => Err(handshake_error(&error)),
             }
         }
@@ -125,11 +118,11 @@ mod real {
             stream: Stream,
         ) -> io::Result<BoxedStream> {
             if !self.is_tls(tls_policy) {
-                return Ok(Box::pin(stream));
+                return Ok(Box::new(stream));
             }
             let client = self.client()?.with_alpn_protocols(&[ALPN_HTTP1]);
             match client.connect(host, stream).await {
-                Ok(stream) => Ok(Box::pin(stream)),
+                Ok(stream) => Ok(Box::new(stream)),
                 Err(error) => Err(handshake_error(&error)),
             }
         }
@@ -189,7 +182,7 @@ mod simulated {
             if tls_policy == TlsPolicy::Required {
                 return Err(io::ErrorKind::Unsupported.into());
             }
-            Ok(Box::pin(stream))
+            Ok(Box::new(stream))
         }
     }
 

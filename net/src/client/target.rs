@@ -94,32 +94,25 @@ fn unescape(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::TlsPolicy::{Disabled, IfConfigured, Required};
     use super::*;
 
     /// etcdctl 3.7.4 accepts each of these addresses.
     #[test]
     fn every_spelling_of_a_tcp_address_is_accepted() {
         for (text, address, tls_policy) in [
-            (":2379", "localhost:2379", TlsPolicy::IfConfigured),
-            ("[]:2379", "localhost:2379", TlsPolicy::IfConfigured),
-            (
-                "[127.0.0.1]:2379",
-                "127.0.0.1:2379",
-                TlsPolicy::IfConfigured,
-            ),
-            ("[a]:+02379", "a:2379", TlsPolicy::IfConfigured),
-            ("[::1]:2379", "[::1]:2379", TlsPolicy::IfConfigured),
-            ("http:2379", "http:2379", TlsPolicy::IfConfigured),
-            ("http://:2379", "localhost:2379", TlsPolicy::Disabled),
-            ("HTTP://a:2379/v3/x:1", "a:2379", TlsPolicy::Disabled),
-            ("http://a:2379?b=c@d", "a:2379", TlsPolicy::Disabled),
-            ("http://a:2379#b", "a:2379", TlsPolicy::Disabled),
-            ("Https://user:p@ss@a:2379/", "a:2379", TlsPolicy::Required),
-            (
-                "http://[fe80::1%25lo]:1",
-                "[fe80::1%lo]:1",
-                TlsPolicy::Disabled,
-            ),
+            (":2379", "localhost:2379", IfConfigured),
+            ("[]:2379", "localhost:2379", IfConfigured),
+            ("[127.0.0.1]:2379", "127.0.0.1:2379", IfConfigured),
+            ("[a]:+02379", "a:2379", IfConfigured),
+            ("[::1]:2379", "[::1]:2379", IfConfigured),
+            ("http:2379", "http:2379", IfConfigured),
+            ("http://:2379", "localhost:2379", Disabled),
+            ("HTTP://a:2379/v3/x:1", "a:2379", Disabled),
+            ("http://a:2379?b=c@d", "a:2379", Disabled),
+            ("http://a:2379#b", "a:2379", Disabled),
+            ("Https://user:p@ss@a:2379/", "a:2379", Required),
+            ("http://[fe80::1%25lo]:1", "[fe80::1%lo]:1", Disabled),
         ] {
             let expected = (Target::Tcp(address.to_owned()), tls_policy);
             assert_eq!(parse(text), Ok(expected), "{text}");

@@ -12,38 +12,29 @@ pub mod messages;
 pub mod metadata;
 
 pub use self::codec::{MessageCodec, MessageDecoder};
+pub use self::generated::{etcdserverpb, v3electionpb, v3lockpb};
 
-/// The KV, Watch, Lease, Cluster, Maintenance and Auth services.
 #[expect(
     unused_qualifications,
     clippy::allow_attributes,
     clippy::allow_attributes_without_reason,
     reason = "generated"
 )]
-pub mod etcdserverpb {
-    tonic::include_proto!("etcdserverpb");
-}
+mod generated {
+    /// The KV, Watch, Lease, Cluster, Maintenance and Auth services.
+    pub mod etcdserverpb {
+        tonic::include_proto!("etcdserverpb");
+    }
 
-/// The lock service.
-#[expect(
-    unused_qualifications,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    reason = "generated"
-)]
-pub mod v3lockpb {
-    tonic::include_proto!("v3lockpb");
-}
+    /// The lock service.
+    pub mod v3lockpb {
+        tonic::include_proto!("v3lockpb");
+    }
 
-/// The election service.
-#[expect(
-    unused_qualifications,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    reason = "generated"
-)]
-pub mod v3electionpb {
-    tonic::include_proto!("v3electionpb");
+    /// The election service.
+    pub mod v3electionpb {
+        tonic::include_proto!("v3electionpb");
+    }
 }
 
 /// The standard health service, `grpc.health.v1`.

@@ -122,9 +122,7 @@ impl PeerClient {
         &self,
         endpoint: &Endpoint,
     ) -> Result<(ClusterId, Vec<pb::Member>), CallError> {
-        let response = self
-            .get(endpoint, "/members", Bytes::new(), HeaderMap::new())
-            .await?;
+        let response = self.get(endpoint, "/members").await?;
         let cluster = response
             .headers
             .get(&X_CLUSTER_ID)
@@ -136,22 +134,13 @@ impl PeerClient {
 
     /// Returns the server, cluster and storage versions of the member at `endpoint`.
     pub async fn versions(&self, endpoint: &Endpoint) -> Result<Versions, CallError> {
-        let response = self
-            .get(endpoint, "/version", Bytes::new(), HeaderMap::new())
-            .await?;
+        let response = self.get(endpoint, "/version").await?;
         serde_json::from_slice(&response.body).map_err(CallError::malformed)
     }
 
     /// Returns whether a cluster downgrade is in progress.
     pub async fn downgrade_enabled(&self, endpoint: &Endpoint) -> Result<bool, CallError> {
-        let response = self
-            .get(
-                endpoint,
-                "/downgrade/enabled",
-                Bytes::new(),
-                HeaderMap::new(),
-            )
-            .await?;
+        let response = self.get(endpoint, "/downgrade/enabled").await?;
         match response.body.as_ref() {
             b"true" => Ok(true),
             b"false" => Ok(false),
@@ -169,14 +158,9 @@ impl PeerClient {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         headers.insert(&X_CLUSTER_ID, hex(cluster.0));
-        let response = self
-            .get(
-                endpoint,
-                "/members/hashkv",
-                json::write_hash_request(revision.0).into(),
-                headers,
-            )
-            .await?;
+        let body = Full::from(json::write_hash_request(revision.0));
+        let request = request(Method::GET, endpoint.uri("/members/hashkv"), headers, body);
+        let response = call(&self.http, request, RESPONSE_BYTES_MAX).await?.ok()?;
         json::read_hash_response(&response.body).map_err(CallError::malformed)
     }
 
@@ -228,36 +212,20 @@ impl PeerClient {
             headers.insert(AUTHORIZATION, token);
         }
         let uri = endpoint.uri(&format!("{PROMOTE_PATH}{}", learner.0));
-        let empty_body = Bytes::new();
-        let response = call(
-            &self.http,
-            Method::POST,
-            uri,
-            headers,
-            empty_body,
-            RESPONSE_BYTES_MAX,
-        )
-        .await?;
+        let request = request(Method::POST, uri, headers, Full::default());
+        let response = call(&self.http, request, RESPONSE_BYTES_MAX).await?;
         json::read_members(&response.ok()?.body).map_err(CallError::malformed)
     }
 
-    async fn get(
+    /// Sends a `GET` request without headers or body, and expects 200 OK.
+    pub(crate) async fn get(
         &self,
         endpoint: &Endpoint,
         path: &str,
-        body: Bytes,
-        headers: HeaderMap,
     ) -> Result<BufferedResponse, CallError> {
-        call(
-            &self.http,
-            Method::GET,
-            endpoint.uri(path),
-            headers,
-            body,
-            RESPONSE_BYTES_MAX,
-        )
-        .await?
-        .ok()
+        let uri = endpoint.uri(path);
+        let request = request(Method::GET, uri, HeaderMap::new(), Full::default());
+        call(&self.http, request, RESPONSE_BYTES_MAX).await?.ok()
     }
 
     async fn post_lease(
@@ -268,15 +236,8 @@ impl PeerClient {
     ) -> Result<Bytes, CallError> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
-        let response = call(
-            &self.http,
-            Method::POST,
-            endpoint.uri(path),
-            headers,
-            body.into(),
-            LEASE_RESPONSE_BYTES_MAX,
-        )
-        .await?;
+        let request = request(Method::POST, endpoint.uri(path), headers, Full::from(body));
+        let response = call(&self.http, request, LEASE_RESPONSE_BYTES_MAX).await?;
         Ok(response.ok()?.body)
     }
 }
@@ -308,19 +269,21 @@ impl BufferedResponse {
     }
 }
 
-/// Sends one request and reads the complete response.
-pub(crate) async fn call(
-    http: &HttpClient,
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Bytes,
-    response_bytes_max: usize,
-) -> Result<BufferedResponse, CallError> {
-    let mut request = Request::new(Full::new(body));
+/// Builds a request from parts that are already valid.
+pub(crate) fn request<B>(method: Method, uri: Uri, headers: HeaderMap, body: B) -> Request<B> {
+    let mut request = Request::new(body);
     *request.method_mut() = method;
     *request.uri_mut() = uri;
     *request.headers_mut() = headers;
+    request
+}
+
+/// Sends one request and reads the complete response.
+pub(crate) async fn call(
+    http: &HttpClient,
+    request: Request<Full<Bytes>>,
+    response_bytes_max: usize,
+) -> Result<BufferedResponse, CallError> {
     // This timeout includes dialing. The separate dial timeout is shorter, except in clusters
     // configured for very high latency.
     let response = timeout(2 * IO_TIMEOUT, http.request(request))

@@ -33,8 +33,7 @@ use super::config::TransportConfig;
 use super::limits::{
     HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWALS_MAX,
 };
-use super::security::Secured;
-use crate::rt::{Executor, Stream, TcpStream, Timer};
+use crate::rt::{BoxedStream, Executor, Stream, TcpStream, Timer};
 
 /// A validated peer URL.
 #[derive(Clone, PartialEq, Eq)]
@@ -197,24 +196,22 @@ impl tower::Service<Uri> for Connector {
             }
             let secured = timeout(HANDSHAKE_TIMEOUT, secure(&config, &uri, stream)).await;
             let secured = secured.map_err(timed_out("the TLS handshake timed out"))??;
-            Ok(TokioIo::new(Connection::secured(
-                secured,
-                config.write_timeout,
-            )))
+            let connection = Connection::from_boxed(secured, config.write_timeout);
+            Ok(TokioIo::new(connection))
         })
     }
 }
 
 async fn dial(uri: &Uri, local: Option<IpAddr>) -> io::Result<Stream> {
     let (Some(scheme), Some(authority)) = (uri.scheme(), uri.authority()) else {
-        return Err(io::Error::other("an endpoint has a scheme and a place"));
+        return Err(io::Error::other("the peer URL has no scheme or no host"));
     };
     if let Some(path) = socket_path(scheme, authority) {
         return dial_unix(&path).await;
     }
     let port = authority
         .port_u16()
-        .ok_or_else(|| io::Error::other("an endpoint has a port"))?;
+        .ok_or_else(|| io::Error::other("the peer URL has no port"))?;
     let remote = (host(authority), port);
     match local {
         Some(local) => dial_from(local, remote).await,
@@ -260,9 +257,9 @@ fn is_tls(uri: &Uri) -> bool {
         .is_some_and(|scheme| matches!(scheme.as_str(), "https" | "unixs"))
 }
 
-async fn secure(config: &TransportConfig, uri: &Uri, stream: Stream) -> io::Result<Secured> {
+async fn secure(config: &TransportConfig, uri: &Uri, stream: Stream) -> io::Result<BoxedStream> {
     let (Some(scheme), Some(authority)) = (uri.scheme(), uri.authority()) else {
-        return Err(io::Error::other("an endpoint has a scheme and a place"));
+        return Err(io::Error::other("the peer URL has no scheme or no host"));
     };
     let name = match socket_path(scheme, authority) {
         // A Unix socket has no host name, so its certificate must be valid for `localhost`.
@@ -307,34 +304,23 @@ fn socket_path(scheme: &Scheme, authority: &Authority) -> Option<PathBuf> {
 /// hold resources for long. Reads have no timeout, because a connection may be idle.
 #[derive(Debug)]
 pub struct Connection {
-    transport: Transport,
+    stream: BoxedStream,
     write_timeout: Duration,
     /// Timer that runs while a write is blocked.
     write_deadline: Option<Pin<Box<Sleep>>>,
-}
-
-/// The underlying plaintext or TLS stream.
-#[derive(Debug)]
-enum Transport {
-    Plain(Stream),
-    Secured(Secured),
 }
 
 impl Connection {
     /// Wraps a plaintext stream and enables `TCP_NODELAY`.
     pub fn new(stream: Stream, write_timeout: Duration) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        Ok(Self {
-            transport: Transport::Plain(stream),
-            write_timeout,
-            write_deadline: None,
-        })
+        Ok(Self::from_boxed(Box::new(stream), write_timeout))
     }
 
-    /// Wraps a stream that has completed its TLS handshake.
-    pub(super) fn secured(secured: Secured, write_timeout: Duration) -> Self {
+    /// Wraps a stream that is ready for HTTP, such as one that has completed its TLS handshake.
+    pub(super) fn from_boxed(stream: BoxedStream, write_timeout: Duration) -> Self {
         Self {
-            transport: Transport::Secured(secured),
+            stream,
             write_timeout,
             write_deadline: None,
         }
@@ -370,10 +356,7 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            Transport::Secured(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
@@ -383,10 +366,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
-            Transport::Secured(stream) => Pin::new(stream).poll_write(cx, buf),
-        };
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
         self.apply_write_timeout(cx, written)
     }
 
@@ -395,32 +375,20 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Transport::Secured(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-        };
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         self.apply_write_timeout(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.transport {
-            Transport::Plain(stream) => stream.is_write_vectored(),
-            Transport::Secured(stream) => stream.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Transport::Secured(stream) => Pin::new(stream).poll_flush(cx),
-        }
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Transport::Secured(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
@@ -437,6 +405,14 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+
+    /// Dials `url` from the source address `local`, without TLS settings.
+    async fn dial_url(url: &str, local: Option<&str>) -> io::Result<TokioIo<Connection>> {
+        let mut config = TransportConfig::new(IO_TIMEOUT);
+        config.local_address = local.map(|local| local.parse().unwrap());
+        let uri = Endpoint::parse(url).unwrap().uri("/");
+        tower::Service::call(&mut Connector { config }, uri).await
+    }
 
     #[tokio::test(start_paused = true)]
     async fn write_times_out_when_peer_does_not_read() {
@@ -465,31 +441,22 @@ mod tests {
             ("127.0.0.2", format!("http://127.0.0.1:{port}")),
             ("127.0.0.3", format!("http://localhost:{port}")),
         ] {
-            let local: IpAddr = local.parse().unwrap();
-            let mut config = TransportConfig::new(IO_TIMEOUT);
-            config.local_address = Some(local);
-            let endpoint = Endpoint::parse(&url).unwrap();
-            let dialed = tower::Service::call(&mut Connector { config }, endpoint.uri("/")).await;
-            let _stream = dialed.unwrap();
+            let _stream = dial_url(&url, Some(local)).await.unwrap();
             let (_, from) = listener.accept().await.unwrap();
-            assert_eq!(from.ip(), local, "{url}");
+            assert_eq!(from.ip().to_string(), local, "{url}");
         }
-        let mut config = TransportConfig::new(IO_TIMEOUT);
-        config.local_address = Some("::1".parse().unwrap());
-        let endpoint = Endpoint::parse(&format!("http://127.0.0.1:{port}")).unwrap();
-        let dialed = tower::Service::call(&mut Connector { config }, endpoint.uri("/")).await;
+        let dialed = dial_url(&format!("http://127.0.0.1:{port}"), Some("::1")).await;
         let error = dialed.unwrap_err().to_string();
         assert_eq!(error, "no suitable address found");
     }
 
     #[test]
     fn peer_urls_become_uris() {
-        let endpoint = Endpoint::parse("http://10.0.0.9:2380").unwrap();
-        assert_eq!(
-            endpoint.uri("/raft").to_string(),
-            "http://10.0.0.9:2380/raft"
-        );
-        assert_eq!(endpoint.to_string(), "http://10.0.0.9:2380");
+        for url in ["http://10.0.0.9:2380", "https://host:2380"] {
+            let endpoint = Endpoint::parse(url).unwrap();
+            assert_eq!(endpoint.uri("/raft").to_string(), format!("{url}/raft"));
+            assert_eq!(endpoint.to_string(), url);
+        }
         assert!(Endpoint::parse("http://[::1]:2380").is_ok());
         for (url, printed) in [
             ("http://user@host:2380?x#y", "http://host:2380"),
@@ -500,19 +467,13 @@ mod tests {
             let endpoint = Endpoint::parse(url).unwrap();
             assert_eq!(endpoint.to_string(), printed);
         }
-        let endpoint = Endpoint::parse("https://host:2380").unwrap();
-        assert_eq!(endpoint.uri("/raft").to_string(), "https://host:2380/raft");
     }
 
     #[tokio::test]
     async fn https_never_falls_back_to_plaintext() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let endpoint = Endpoint::parse(&format!("https://{address}")).unwrap();
-        let mut connector = Connector {
-            config: TransportConfig::new(IO_TIMEOUT),
-        };
-        let dialed = tower::Service::call(&mut connector, endpoint.uri("/")).await;
+        let dialed = dial_url(&format!("https://{address}"), None).await;
         let error = dialed.unwrap_err().to_string();
         assert_eq!(
             error,

@@ -174,11 +174,8 @@ mod tests {
             assert_eq!(checked(set(&X_SERVER_VERSION, good)), Ok(()), "{good}");
         }
         for bad in ["2.3.8", "", "three", "3.x.1", "3.7.z"] {
-            assert_eq!(
-                checked(set(&X_SERVER_VERSION, bad)),
-                Err(Refusal::IncompatibleVersion),
-                "{bad}"
-            );
+            let result = checked(set(&X_SERVER_VERSION, bad));
+            assert_eq!(result, Err(Refusal::IncompatibleVersion), "{bad}");
         }
         assert_eq!(checked(set(&X_MIN_CLUSTER_VERSION, "3.7.9")), Ok(()));
         assert_eq!(

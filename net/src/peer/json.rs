@@ -56,19 +56,12 @@ pub(crate) fn read_members(body: &[u8]) -> Result<Vec<pb::Member>, serde_json::E
 
 impl From<pb::Member> for MemberJson {
     fn from(member: pb::Member) -> Self {
-        let pb::Member {
-            id,
-            name,
-            peer_urls,
-            client_urls,
-            is_learner,
-        } = member;
         Self {
-            id,
-            peer_urls: Some(peer_urls),
-            is_learner,
-            name,
-            client_urls,
+            id: member.id,
+            peer_urls: Some(member.peer_urls),
+            is_learner: member.is_learner,
+            name: member.name,
+            client_urls: member.client_urls,
         }
     }
 }
@@ -98,7 +91,7 @@ struct HashRequest {
 struct HashResponse {
     #[serde(default)]
     header: HashRequest,
-    #[serde(default, skip_serializing_if = "is_zero_u32")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     hash: u32,
     #[serde(default, skip_serializing_if = "is_zero")]
     compact_revision: i64,
@@ -140,20 +133,8 @@ pub(crate) fn read_hash_response(body: &[u8]) -> Result<pb::HashKvResponse, serd
     })
 }
 
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde calls it with a reference"
-)]
-fn is_zero(number: &i64) -> bool {
-    *number == 0
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde calls it with a reference"
-)]
-fn is_zero_u32(number: &u32) -> bool {
-    *number == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 #[cfg(test)]
@@ -191,10 +172,7 @@ mod tests {
         assert_eq!(std::str::from_utf8(&written).unwrap(), expected);
         let mut read = read_members(&written).unwrap();
         read.rotate_left(2);
-        assert_eq!(
-            read,
-            [&members[0], &members[1], &members[2]].map(Clone::clone)
-        );
+        assert_eq!(read, members);
     }
 
     #[test]

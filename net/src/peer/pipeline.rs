@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
+use http_body_util::Full;
 use prost::Message as _;
 use quorate_core::MemberId;
 use quorate_proto::raftpb::Message;
 use tokio::sync::Notify;
 
-use super::client::{CallError, PROTOBUF, call};
+use super::client::{CallError, PROTOBUF, call, request};
 use super::limits::{PIPELINE_MESSAGES_MAX, RESPONSE_BYTES_MAX};
 use super::picker::EndpointPicker;
 use super::status::Status;
@@ -92,16 +93,13 @@ impl Worker {
             .ok_or_else(|| CallError::Unreachable("no peer URL".to_owned()))?;
         let mut headers = self.shared.headers.clone();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
-        let response = call(
-            self.shared.http(),
+        let request = request(
             Method::POST,
             endpoint.uri("/raft"),
             headers,
-            body,
-            RESPONSE_BYTES_MAX,
-        )
-        .await;
-        let failure = match response {
+            Full::new(body),
+        );
+        let failure = match call(self.shared.http(), request, RESPONSE_BYTES_MAX).await {
             Ok(response) if response.status == StatusCode::NO_CONTENT => return Ok(()),
             Ok(response) => response.into_error(),
             Err(error) => error,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Frame, Incoming};
 use quorate_core::MemberId;
@@ -14,7 +14,7 @@ use quorate_proto::raftpb::Message;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
-use super::client::{CallError, collect};
+use super::client::{CallError, collect, request};
 use super::codec::{Decoder, Stream};
 use super::endpoint::Endpoint;
 use super::identity::{Refusal, X_RAFT_TO, hex};
@@ -111,16 +111,11 @@ impl Reader {
     }
 
     async fn open(&self, endpoint: &Endpoint) -> Result<Incoming, CallError> {
-        let path = format!(
-            "/raft/stream/{}/{:x}",
-            self.stream.name(),
-            self.shared.identity.member.0
-        );
-        let mut request = Request::new(Full::new(Bytes::new()));
-        *request.method_mut() = Method::GET;
-        *request.uri_mut() = endpoint.uri(&path);
-        *request.headers_mut() = self.shared.headers.clone();
-        request.headers_mut().insert(&X_RAFT_TO, self.receiver());
+        let (stream, local) = (self.stream.name(), self.shared.identity.member.0);
+        let uri = endpoint.uri(&format!("/raft/stream/{stream}/{local:x}"));
+        let mut headers = self.shared.headers.clone();
+        headers.insert(&X_RAFT_TO, hex(self.peer.0));
+        let request = request(Method::GET, uri, headers, Full::default());
 
         let pending_response = timeout(
             self.shared.config.dial_timeout + IO_TIMEOUT,
@@ -141,10 +136,6 @@ impl Reader {
             status,
             text: String::from_utf8_lossy(&text).trim_end().to_owned(),
         })
-    }
-
-    fn receiver(&self) -> HeaderValue {
-        hex(self.peer.0)
     }
 
     /// Delivers incoming messages until the stream breaks, and returns the reason.

@@ -3,25 +3,14 @@
 //! As in etcd, a member uses the same settings as a server and as a client: the CAs and the allowed
 //! names apply in both directions.
 
-use std::fmt;
 use std::io;
 
-use tokio::io::{AsyncRead, AsyncWrite};
-
-use crate::rt::{Remote, Stream};
+use crate::rt::{BoxedStream, Remote, Stream};
 
 #[cfg(not(madsim))]
 pub use self::real::PeerTls;
 #[cfg(madsim)]
 pub use self::simulated::PeerTls;
-
-/// A bidirectional byte stream.
-pub(super) trait Duplex: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Duplex for T {}
-
-/// A connection that has completed its TLS handshake.
-pub(super) type Secured = Box<dyn Duplex>;
 
 #[cfg(not(madsim))]
 mod real {
@@ -87,7 +76,7 @@ mod real {
             &self,
             stream: Stream,
             remote: Remote,
-        ) -> io::Result<Secured> {
+        ) -> io::Result<BoxedStream> {
             let Some(server) = &self.server else {
                 return Err(io::Error::other("KeyFile and CertFile are not presented"));
             };
@@ -106,7 +95,7 @@ mod real {
             &self,
             host: &str,
             stream: Stream,
-        ) -> io::Result<Secured> {
+        ) -> io::Result<BoxedStream> {
             let client = self.client().map_err(io::Error::other)?;
             match client.connect(host, stream).await {
                 Ok(stream) => Ok(Box::new(stream)),
@@ -136,11 +125,19 @@ mod simulated {
     pub enum PeerTls {}
 
     impl PeerTls {
-        pub(in super::super) async fn accept(&self, _: Stream, _: Remote) -> io::Result<Secured> {
+        pub(in super::super) async fn accept(
+            &self,
+            _: Stream,
+            _: Remote,
+        ) -> io::Result<BoxedStream> {
             match *self {}
         }
 
-        pub(in super::super) async fn connect(&self, _: &str, _: Stream) -> io::Result<Secured> {
+        pub(in super::super) async fn connect(
+            &self,
+            _: &str,
+            _: Stream,
+        ) -> io::Result<BoxedStream> {
             match *self {}
         }
     }

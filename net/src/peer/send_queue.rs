@@ -298,14 +298,11 @@ mod tests {
 
     #[tokio::test]
     async fn queued_messages_are_batched() {
-        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
-        let (mut body, _) = attach(&send_queue);
+        let queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (mut body, _) = attach(&queue);
         assert_eq!(indexes(&mut body), None);
         for index in 1..=3 {
-            assert!(matches!(
-                send_queue.offer(message(index)),
-                OfferResult::Queued
-            ));
+            assert!(matches!(queue.offer(message(index)), OfferResult::Queued));
         }
         assert_eq!(indexes(&mut body), Some(vec![1, 2, 3]));
         assert_eq!(indexes(&mut body), None);
@@ -313,29 +310,20 @@ mod tests {
 
     #[tokio::test]
     async fn detached_queue_accepts_no_messages() {
-        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
-        assert!(matches!(
-            send_queue.offer(message(1)),
-            OfferResult::Detached(_)
-        ));
-        drop(attach(&send_queue));
-        assert!(matches!(
-            send_queue.offer(message(1)),
-            OfferResult::Detached(_)
-        ));
+        let queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        assert!(matches!(queue.offer(message(1)), OfferResult::Detached(_)));
+        drop(attach(&queue));
+        assert!(matches!(queue.offer(message(1)), OfferResult::Detached(_)));
     }
 
     #[tokio::test]
     async fn full_queue_drops_messages() {
-        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
-        let (_body, lost) = attach(&send_queue);
+        let queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (_body, lost) = attach(&queue);
         for index in 0..SEND_QUEUE_MESSAGES_MAX as u64 {
-            assert!(matches!(
-                send_queue.offer(message(index)),
-                OfferResult::Queued
-            ));
+            assert!(matches!(queue.offer(message(index)), OfferResult::Queued));
         }
-        assert!(matches!(send_queue.offer(message(0)), OfferResult::Full));
+        assert!(matches!(queue.offer(message(0)), OfferResult::Full));
         drop(_body);
         assert_eq!(
             lost.load(Ordering::Relaxed),
@@ -346,19 +334,19 @@ mod tests {
 
     #[tokio::test]
     async fn new_stream_replaces_the_attached_stream() {
-        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
-        let (mut old, _) = attach(&send_queue);
-        let (mut new, _) = attach(&send_queue);
+        let queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (mut old, _) = attach(&queue);
+        let (mut new, _) = attach(&queue);
         assert!(old.frame().now_or_never().unwrap().is_none());
         drop(old);
-        assert!(matches!(send_queue.offer(message(7)), OfferResult::Queued));
+        assert!(matches!(queue.offer(message(7)), OfferResult::Queued));
         assert_eq!(indexes(&mut new), Some(vec![7]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn idle_stream_sends_heartbeats() {
-        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
-        let (mut body, _) = attach(&send_queue);
+        let queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (mut body, _) = attach(&queue);
         let start = Instant::now();
         let frame = body.frame().await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap().as_ref(), [0]);

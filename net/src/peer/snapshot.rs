@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame};
 use hyper_util::client::legacy::Client;
@@ -25,7 +25,7 @@ use quorate_proto::decode;
 use quorate_proto::raftpb::Message;
 use tokio::time::{sleep, timeout};
 
-use super::client::{BufferedResponse, CallError, collect};
+use super::client::{BufferedResponse, CallError, collect, request};
 use super::endpoint::Connector;
 use super::limits::{
     IO_TIMEOUT, RESPONSE_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX, SNAPSHOT_SLICE_BYTES,
@@ -87,10 +87,7 @@ pub(crate) async fn send(
         progress: Arc::clone(&progress),
     };
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(OCTET_STREAM));
-    let mut request = Request::new(body);
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = uri;
-    *request.headers_mut() = headers;
+    let request = request(Method::POST, uri, headers, body);
     let response = tokio::select! {
         response = client.request(request) => response.map_err(CallError::unreachable)?,
         () = wait_for_stall(&progress) => return Err(CallError::timed_out()),

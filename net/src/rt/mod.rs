@@ -24,6 +24,7 @@ pub use self::keepalive::enable_tcp_keepalive;
 pub use self::listen::{ListenOptions, listen};
 #[cfg(madsim)]
 pub use self::simulated::{Executor, JoinSet, TcpListener, TcpStream, Timer, timeout_at};
+pub(crate) use self::socket::BoxedStream;
 #[cfg(not(madsim))]
 pub use self::socket::SocketFile;
 pub use self::socket::{Bound, Detached, Listener, Remote, Stream, attach, detach};

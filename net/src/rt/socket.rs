@@ -26,6 +26,25 @@ pub enum Stream {
     Unix(UnixStream),
 }
 
+/// Evaluates `$call` with `$socket` bound to the TCP or Unix socket inside a [`Stream`].
+macro_rules! with_socket {
+    ($stream:expr, $socket:ident => $call:expr) => {
+        match $stream {
+            Stream::Tcp($socket) => $call,
+            #[cfg(not(madsim))]
+            Stream::Unix($socket) => $call,
+        }
+    };
+}
+
+/// A bidirectional byte stream.
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Unpin> Duplex for T {}
+
+/// A plaintext or TLS connection that is ready for HTTP.
+pub(crate) type BoxedStream = Box<dyn Duplex>;
+
 /// A connection that is not registered with a runtime, so that it can move to another one.
 #[cfg(not(madsim))]
 #[derive(Debug)]
@@ -213,47 +232,28 @@ impl Stream {
 
     /// Polls for read readiness, after which [`Stream::try_read`] may succeed.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Tcp(stream) => stream.poll_read_ready(context),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => stream.poll_read_ready(context),
-        }
+        with_socket!(self, stream => stream.poll_read_ready(context))
     }
 
     /// Reads available bytes without blocking.
     pub fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Tcp(stream) => stream.try_read(into),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => stream.try_read(into),
-        }
+        with_socket!(self, stream => stream.try_read(into))
     }
 
     /// Writes as many bytes as possible without blocking.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::Tcp(stream) => stream.try_write(bytes),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => stream.try_write(bytes),
-        }
+        with_socket!(self, stream => stream.try_write(bytes))
     }
 
     /// Writes as many bytes as possible from several buffers without blocking.
     #[cfg(not(madsim))]
     pub fn try_write_vectored(&self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
-        match self {
-            Self::Tcp(stream) => stream.try_write_vectored(slices),
-            Self::Unix(stream) => stream.try_write_vectored(slices),
-        }
+        with_socket!(self, stream => stream.try_write_vectored(slices))
     }
 
     /// Waits for write readiness.
     pub async fn writable(&self) -> io::Result<()> {
-        match self {
-            Self::Tcp(stream) => stream.writable().await,
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => stream.writable().await,
-        }
+        with_socket!(self, stream => stream.writable().await)
     }
 
     /// Shuts down the write half of the connection.
@@ -279,10 +279,7 @@ impl From<TcpListener> for Listener {
 #[cfg(not(madsim))]
 impl AsFd for Stream {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        match self {
-            Self::Tcp(stream) => stream.as_fd(),
-            Self::Unix(stream) => stream.as_fd(),
-        }
+        with_socket!(self, stream => stream.as_fd())
     }
 }
 
@@ -292,11 +289,7 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
+        with_socket!(self.get_mut(), stream => Pin::new(stream).poll_read(cx, buf))
     }
 }
 
@@ -306,11 +299,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_write(cx, buf),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => Pin::new(stream).poll_write(cx, buf),
-        }
+        with_socket!(self.get_mut(), stream => Pin::new(stream).poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -318,34 +307,18 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-        }
+        with_socket!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
-        match self {
-            Self::Tcp(stream) => stream.is_write_vectored(),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => stream.is_write_vectored(),
-        }
+        with_socket!(self, stream => stream.is_write_vectored())
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => Pin::new(stream).poll_flush(cx),
-        }
+        with_socket!(self.get_mut(), stream => Pin::new(stream).poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
-            #[cfg(not(madsim))]
-            Self::Unix(stream) => Pin::new(stream).poll_shutdown(cx),
-        }
+        with_socket!(self.get_mut(), stream => Pin::new(stream).poll_shutdown(cx))
     }
 }

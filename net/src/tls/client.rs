@@ -114,16 +114,9 @@ fn config(info: &TlsInfo) -> Result<LoadedConfig, TlsError> {
     let verifier = if info.insecure_skip_verify || info.self_signed {
         None
     } else {
-        let roots = if info.trusted_ca_file.is_empty() {
-            files::system_roots()
-        } else {
-            files::read_ca_bundle(info.trusted_ca_file.as_ref())?
-        };
-        Some(ServerVerifier::new(
-            roots,
-            AccessRules::new(info, None),
-            &provider,
-        ))
+        let roots = files::trusted_roots(&info.trusted_ca_file)?;
+        let rules = AccessRules::new(info, None);
+        Some(ServerVerifier::new(roots, rules, &provider))
     };
     let installed: Arc<dyn ServerCertVerifier> = match &verifier {
         Some(verifier) => Arc::new(verifier.clone()),

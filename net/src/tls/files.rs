@@ -110,11 +110,19 @@ pub(super) fn read_pair(
     pem::pair(chain, key, provider).map_err(|message| invalid_content(key_file, message))
 }
 
+/// Loads the CAs in `ca_file`, or the system's CAs if it is empty.
+pub(super) fn trusted_roots(ca_file: &str) -> Result<Roots, TlsError> {
+    if ca_file.is_empty() {
+        return Ok(system_roots());
+    }
+    read_ca_bundle(ca_file.as_ref())
+}
+
 /// Reads the trusted CAs from a PEM file.
 ///
 /// A certificate that Go rejects is skipped with a warning. etcd rejects the whole file, but one
 /// old certificate in a large bundle should not stop a member.
-pub(super) fn read_ca_bundle(path: &Path) -> Result<Roots, TlsError> {
+fn read_ca_bundle(path: &Path) -> Result<Roots, TlsError> {
     let certificates =
         pem::ca_bundle(&read(path)?).map_err(|message| invalid_content(path, message))?;
     let mut roots = Roots::default();
@@ -132,7 +140,7 @@ pub(super) fn read_ca_bundle(path: &Path) -> Result<Roots, TlsError> {
 }
 
 /// Loads the system's trusted CAs.
-pub(super) fn system_roots() -> Roots {
+fn system_roots() -> Roots {
     let mut roots = Roots::default();
     // Ignore errors: an unreadable or invalid certificate is simply not trusted.
     for certificate in rustls_native_certs::load_native_certs().certs {

@@ -234,92 +234,43 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
         let chain = format!("{certificate}{certificate}");
         let long = [&blocks(certificate.as_bytes())[0].contents, &b"more"[..]].concat();
         let (truncated, long) = (&long[..100], &long);
-        for (certificate, key, expected) in [
-            (&*chain, &*format!("{parameters}{key}"), ""),
-            (
-                "",
-                &key,
-                "tls: failed to find any PEM data in certificate input",
-            ),
-            (
-                "text",
-                &key,
-                "tls: failed to find any PEM data in certificate input",
-            ),
-            (
-                &certificate.replace("\nM", "\n!"),
-                &key,
-                "tls: failed to find any PEM data in certificate input",
-            ),
-            (
-                &key,
-                &certificate,
-                "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched",
-            ),
-            (
-                &format!("{parameters}{key}"),
-                &key,
-                "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [EC PARAMETERS PRIVATE KEY]",
-            ),
-            (
-                &block("CERTIFICATE", &der),
-                &key,
-                "x509: malformed tbs certificate",
-            ),
-            (
-                &block("CERTIFICATE", truncated),
-                &key,
-                "x509: malformed certificate",
-            ),
-            (&block("CERTIFICATE", long), &key, "x509: trailing data"),
-            (
-                &certificate,
-                "",
-                "tls: failed to find any PEM data in key input",
-            ),
-            (
-                &certificate,
-                &certificate,
-                "tls: found a certificate rather than a key in the PEM for the private key",
-            ),
-            (
-                &certificate,
-                &parameters,
-                "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following types: [EC PARAMETERS]",
-            ),
-            (
-                &certificate,
-                &block("PRIVATE KEY", &der[..40]),
-                "tls: failed to parse private key",
-            ),
-            (&certificate, ENCRYPTED, "tls: failed to parse private key"),
-            (
-                &block("CERTIFICATE", truncated),
-                ENCRYPTED,
-                "x509: malformed certificate",
-            ),
-            (
-                &certificate,
-                ENCRYPTED_LEGACY,
-                "tls: failed to parse private key",
-            ),
-            (
-                &certificate,
-                &ed25519,
-                "tls: private key type does not match public key type",
-            ),
-            (
-                &certificate,
-                &other,
-                "tls: private key does not match public key",
-            ),
-        ] {
-            assert_eq!(
-                load_error(certificate, key),
-                expected,
-                "{certificate}\n{key}"
-            );
+        let check = |certificate: &str, key: &str, expected: &str| {
+            let error = load_error(certificate, key);
+            assert_eq!(error, expected, "{certificate}\n{key}");
+        };
+        let key_with_parameters = format!("{parameters}{key}");
+        check(&chain, &key_with_parameters, "");
+
+        for text in ["", "text", &certificate.replace("\nM", "\n!")] {
+            let expected = "tls: failed to find any PEM data in certificate input";
+            check(text, &key, expected);
         }
+        let expected = "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched";
+        check(&key, &certificate, expected);
+        let expected = "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [EC PARAMETERS PRIVATE KEY]";
+        check(&key_with_parameters, &key, expected);
+        for (contents, key, expected) in [
+            (&der[..], &*key, "x509: malformed tbs certificate"),
+            (truncated, &key, "x509: malformed certificate"),
+            (truncated, ENCRYPTED, "x509: malformed certificate"),
+            (long, &key, "x509: trailing data"),
+        ] {
+            check(&block("CERTIFICATE", contents), key, expected);
+        }
+
+        let check_key = |key: &str, expected: &str| check(&certificate, key, expected);
+        check_key("", "tls: failed to find any PEM data in key input");
+        let expected = "tls: found a certificate rather than a key in the PEM for the private key";
+        check_key(&certificate, expected);
+        let expected = "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following types: [EC PARAMETERS]";
+        check_key(&parameters, expected);
+        let truncated_key = block("PRIVATE KEY", &der[..40]);
+        for key in [&truncated_key, ENCRYPTED, ENCRYPTED_LEGACY] {
+            check_key(key, "tls: failed to parse private key");
+        }
+        let expected = "tls: private key type does not match public key type";
+        check_key(&ed25519, expected);
+        check_key(&other, "tls: private key does not match public key");
     }
 
     #[test]

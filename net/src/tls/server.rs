@@ -159,11 +159,7 @@ fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
         .map_err(|error| TlsError::Settings(error.to_string()))?;
     let requires_certificate = info.client_cert_auth || !info.trusted_ca_file.is_empty();
     let builder = if requires_certificate {
-        let roots = if info.trusted_ca_file.is_empty() {
-            files::system_roots()
-        } else {
-            files::read_ca_bundle(info.trusted_ca_file.as_ref())?
-        };
+        let roots = files::trusted_roots(&info.trusted_ca_file)?;
         let revoked = (!info.crl_file.is_empty()).then(|| {
             let file = vec![PathBuf::from(&info.crl_file)];
             Reloadable::new(file, RevocationList::read)

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_core::MemberId;
-use quorate_core::boundary::Peer;
 use quorate_net::peer::PeerEvent;
 use quorate_net::peer::limits::{
     IO_TIMEOUT, PIPELINE_MESSAGES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT,
@@ -21,11 +20,8 @@ async fn each_stream_preserves_order_in_both_directions() {
     const COUNT: u64 = 1000;
     for first in (0..COUNT).step_by(10) {
         for (from, to) in [(&one, &two), (&two, &one)] {
-            from.send(
-                to.id,
-                (first..first + 10)
-                    .flat_map(|number| [append(number, b"content"), heartbeat(number)]),
-            );
+            let both = |number| [append(number, b"content"), heartbeat(number)];
+            from.send(to.id, (first..first + 10).flat_map(both));
         }
     }
     for (receiver, sender) in [(&mut one, MemberId(2)), (&mut two, MemberId(1))] {
@@ -35,10 +31,7 @@ async fn each_stream_preserves_order_in_both_directions() {
             assert_eq!((message.from, message.to), (sender.0, receiver.id.0));
             if message.r#type == i32::from(MessageType::MsgApp) {
                 assert_eq!(message.index, appends);
-                assert_eq!(
-                    message.entries[0].data.as_deref(),
-                    Some(b"content".as_slice())
-                );
+                assert_eq!(message.entries[0].data.as_deref().unwrap(), b"content");
                 appends += 1;
             } else {
                 assert_eq!(message.commit, heartbeats);
@@ -48,18 +41,17 @@ async fn each_stream_preserves_order_in_both_directions() {
     }
 }
 
+fn large_content() -> Vec<u8> {
+    (0..5_000_000).map(|number| (number % 251) as u8).collect()
+}
+
 #[tokio::test]
 async fn large_message_arrives_intact() {
     let (one, mut two) = pair().await;
     one.wait_for_streams(two.id).await;
-    let content: Vec<u8> = (0..5_000_000_u32)
-        .map(|number| (number % 251) as u8)
-        .collect();
+    let content = large_content();
     one.send(two.id, [append(1, &content)]);
-    assert_eq!(
-        two.message().await.entries[0].data.as_deref(),
-        Some(content.as_slice())
-    );
+    assert_eq!(two.message().await.entries[0].data, Some(content.into()));
 }
 
 #[tokio::test]
@@ -88,17 +80,12 @@ async fn unknown_sender_receives_replies() {
 #[tokio::test]
 async fn a_peer_that_is_down_is_reported() {
     let mut one = Member::start(1).await;
-    // The listener is dropped immediately, so connections to this address are refused.
-    let address = TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    // The listener is dropped, so connections to its address are refused.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    drop(listener);
     let down = MemberId(2);
-    one.transport.update_peers(vec![Peer {
-        member: down,
-        peer_urls: vec![format!("http://{address}")],
-    }]);
+    one.set_peer(down, url);
     one.send(down, [heartbeat(1)]);
     assert_eq!(one.event().await, PeerEvent::Unreachable(down));
     assert!(one.transport.statuses()[0].active_since.is_none());
@@ -107,12 +94,7 @@ async fn a_peer_that_is_down_is_reported() {
 #[tokio::test]
 async fn pipeline_overflow_is_dropped_and_reported() {
     let mut one = Member::start(1).await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peer_urls = vec![format!("http://{}", silent.local_addr().unwrap())];
-    one.transport.update_peers(vec![Peer {
-        member: MemberId(2),
-        peer_urls,
-    }]);
+    let _silent = one.set_fake_peer(MemberId(2)).await;
     // There is no await between these sends, so the workers cannot drain the queue.
     one.send(
         MemberId(2),
@@ -218,14 +200,9 @@ async fn self_links_and_misaddressed_messages_are_ignored() {
     one.wait_for_streams(two.id).await;
     one.transport.update_peers(vec![one.peer(), two.peer()]);
     assert_eq!(one.transport.statuses().len(), 1);
-    one.transport.send(vec![(
-        two.id,
-        Message {
-            to: 99,
-            from: 1,
-            ..heartbeat(1)
-        },
-    )]);
+    let mut misaddressed = heartbeat(1);
+    (misaddressed.from, misaddressed.to) = (1, 99);
+    one.transport.send(vec![(two.id, misaddressed)]);
     one.transport.send(vec![(MemberId(50), heartbeat(1))]);
     one.send(two.id, [heartbeat(2)]);
     assert_eq!(
@@ -244,13 +221,7 @@ async fn probes_and_versions_reflect_peer_availability() {
     .await;
     let versions = one.transport.peer_versions().await;
     assert_eq!(versions.len(), 1);
-    assert_eq!(
-        versions[0]
-            .1
-            .as_ref()
-            .map(|versions| versions.server.as_str()),
-        Some("3.7.1")
-    );
+    assert_eq!(versions[0].1.as_ref().unwrap().server, "3.7.1");
     let id = two.id;
     two.stop().await;
     assert_eq!(one.transport.peer_versions().await, vec![(id, None)]);
@@ -263,12 +234,7 @@ fn snapshot(from: &Member, to: MemberId, index: u64) -> Message {
         from: from.id.0,
         to: to.0,
         term: 3,
-        snapshot: Some(Snapshot::new(
-            index,
-            3,
-            conf_state,
-            Bytes::from_static(b"{}"),
-        )),
+        snapshot: Some(Snapshot::new(index, 3, conf_state, "{}".into())),
         ..Message::default()
     }
 }
@@ -283,9 +249,7 @@ async fn send_snapshot(from: &Member, to: MemberId, message: Message, contents: 
 #[tokio::test]
 async fn large_snapshot_arrives_intact_and_is_acknowledged() {
     let (one, two) = pair().await;
-    let contents: Vec<u8> = (0..5_000_000_u32)
-        .map(|number| (number % 251) as u8)
-        .collect();
+    let contents = large_content();
     let message = snapshot(&one, two.id, 77);
     assert!(send_snapshot(&one, two.id, message, contents.clone().into()).await);
     assert_eq!(*two.node.snapshots.lock().unwrap(), [(77, contents)]);
@@ -294,7 +258,7 @@ async fn large_snapshot_arrives_intact_and_is_acknowledged() {
 #[tokio::test]
 async fn undeliverable_snapshot_reports_failure() {
     let (one, two) = pair().await;
-    let (id, contents) = (two.id, Bytes::from_static(b"image"));
+    let (id, contents) = (two.id, Bytes::from_static(b"snapshot"));
     let misaddressed = snapshot(&one, MemberId(9), 77);
     assert!(!send_snapshot(&one, MemberId(9), misaddressed.clone(), contents.clone()).await);
     // Member 2 receives a snapshot that is addressed to member 9, and rejects it.

@@ -1,5 +1,6 @@
 //! Tests of the peer transport over real TCP, including connections from unknown peers.
 
+mod etcd;
 mod fixed_node;
 mod links;
 mod member;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_core::boundary::Peer;
 use quorate_core::{ClusterId, MemberId};
-use quorate_net::peer::{Identity, PeerEvent, PeerStatus, Service, Transport, TransportConfig};
+use quorate_net::peer::{
+    Endpoint, Identity, PeerClient, PeerEvent, PeerStatus, Service, Transport, TransportConfig,
+};
 use quorate_proto::raftpb::{Entry, Message, MessageType};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -26,7 +28,7 @@ pub(crate) struct Member {
     pub(crate) address: SocketAddr,
     pub(crate) transport: Arc<Transport>,
     pub(crate) node: Arc<FixedNode>,
-    events: mpsc::UnboundedReceiver<PeerEvent>,
+    pub(crate) events: mpsc::UnboundedReceiver<PeerEvent>,
     server: JoinHandle<()>,
 }
 
@@ -36,35 +38,37 @@ impl Member {
     }
 
     pub(crate) async fn start_at(id: u64, address: SocketAddr) -> Self {
-        Self::start_with(id, address, TransportConfig::new(Duration::from_secs(1))).await
+        let listener = TcpListener::bind(address).await.unwrap();
+        Self::serve(MemberId(id), CLUSTER, listener, config())
     }
 
-    pub(crate) async fn start_with(id: u64, address: SocketAddr, config: TransportConfig) -> Self {
-        let listener = TcpListener::bind(address).await.unwrap();
+    pub(crate) fn serve(
+        id: MemberId,
+        cluster: ClusterId,
+        listener: TcpListener,
+        config: TransportConfig,
+    ) -> Self {
         let address = listener.local_addr().unwrap();
         let identity = Identity {
-            member: MemberId(id),
-            cluster: CLUSTER,
+            member: id,
+            cluster,
             peer_urls: vec![format!("http://{address}")],
-            process: id,
+            process: id.0,
         };
         let (sender, events) = mpsc::unbounded_channel();
-        let transport = Arc::new(Transport::new(
-            identity,
-            config,
-            Handle::current(),
-            move |batch| {
-                for event in batch {
-                    // The receiver is dropped when the test ends.
-                    let _ = sender.send(event);
-                }
-            },
-        ));
+        let on_events = move |batch| {
+            for event in batch {
+                // The receiver is dropped when the test ends.
+                let _ = sender.send(event);
+            }
+        };
+        let transport = Transport::new(identity, config, Handle::current(), on_events);
+        let transport = Arc::new(transport);
         let node = Arc::new(FixedNode::default());
         let service = Arc::new(Service::new(Arc::clone(&transport), Arc::clone(&node)));
         let server = tokio::spawn(service.serve(listener, std::future::pending()));
         Self {
-            id: MemberId(id),
+            id,
             address,
             transport,
             node,
@@ -86,16 +90,28 @@ impl Member {
         }
     }
 
+    pub(crate) fn endpoint(&self) -> Endpoint {
+        Endpoint::parse(&self.peer().peer_urls[0]).unwrap()
+    }
+
+    /// Makes `member` at `url` the only peer.
+    pub(crate) fn set_peer(&self, member: MemberId, url: String) {
+        let peer_urls = vec![url];
+        self.transport
+            .update_peers(vec![Peer { member, peer_urls }]);
+    }
+
+    /// Makes `member` the only peer, and returns a raw TCP listener at its address.
+    pub(crate) async fn set_fake_peer(&self, member: MemberId) -> TcpListener {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        self.set_peer(member, format!("http://{}", listener.local_addr().unwrap()));
+        listener
+    }
+
     pub(crate) fn send(&self, to: MemberId, messages: impl IntoIterator<Item = Message>) {
-        let addressed = messages.into_iter().map(|message| {
-            (
-                to,
-                Message {
-                    to: to.0,
-                    from: self.id.0,
-                    ..message
-                },
-            )
+        let addressed = messages.into_iter().map(|mut message| {
+            (message.from, message.to) = (self.id.0, to.0);
+            (to, message)
         });
         self.transport.send(addressed.collect());
     }
@@ -120,12 +136,8 @@ impl Member {
     pub(crate) async fn wait(&self, peer: MemberId, condition: impl Fn(&PeerStatus) -> bool) {
         let mut ticker = tokio::time::interval(Duration::from_millis(2));
         let waited = timeout(TEST_TIMEOUT, async {
-            while !self
-                .transport
-                .statuses()
-                .iter()
-                .any(|status| status.member == peer && condition(status))
-            {
+            let is_met = |status: &PeerStatus| status.member == peer && condition(status);
+            while !self.transport.statuses().iter().any(is_met) {
                 ticker.tick().await;
             }
         });
@@ -139,6 +151,14 @@ impl Member {
         self.wait(peer, |status| status.streams == [true, true])
             .await;
     }
+}
+
+pub(crate) fn config() -> TransportConfig {
+    TransportConfig::new(Duration::from_secs(1))
+}
+
+pub(crate) fn peer_client() -> PeerClient {
+    PeerClient::new(&config())
 }
 
 /// Starts two members that have each other as peers.

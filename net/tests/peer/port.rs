@@ -1,15 +1,12 @@
 //! Tests of the peer port's HTTP responses to valid and invalid requests.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
-use quorate_net::peer::{CallError, Endpoint, PeerClient, TransportConfig};
+use quorate_net::peer::CallError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::fixed_node::{LEASE, LEASE_STUCK};
-use super::member::{CLUSTER, Member, heartbeat, pair};
+use super::member::{CLUSTER, Member, heartbeat, pair, peer_client};
 
 /// Sends `request` and returns everything that the server writes until it closes the connection.
 async fn exchange(member: &Member, request: &[u8]) -> String {
@@ -60,102 +57,41 @@ fn check(response: &str, status: u16, text: &str) {
 #[tokio::test]
 async fn invalid_raft_requests_get_etcd_error_responses() {
     let (one, _two) = pair().await;
-    let stream = "GET /raft/stream/message/2";
-    let cases = [
-        (
-            stream,
-            &[("X-Etcd-Cluster-ID", "c2")][..],
-            412,
-            "cluster ID mismatch\n",
-        ),
-        (
-            stream,
-            &[("X-Etcd-Cluster-ID", "")][..],
-            412,
-            "cluster ID mismatch\n",
-        ),
-        (
-            stream,
-            &[("X-Server-Version", "2.3.0")][..],
-            412,
-            "incompatible version\n",
-        ),
-        (
-            stream,
-            &[("X-Server-Version", "")][..],
-            412,
-            "incompatible version\n",
-        ),
-        (
-            stream,
-            &[("X-Server-Version", "nonsense")][..],
-            412,
-            "incompatible version\n",
-        ),
-        (
-            stream,
-            &[("X-Min-Cluster-Version", "3.8.0")][..],
-            412,
-            "incompatible version\n",
-        ),
-        (
-            stream,
-            &[("X-Raft-To", "3")][..],
-            412,
-            "to field mismatch\n",
-        ),
-        (stream, &[("X-Raft-To", "")][..], 412, "to field mismatch\n"),
-        (
-            "GET /raft/stream/message/3",
-            &[][..],
-            404,
-            "error sender not found\n",
-        ),
-        (
-            "GET /raft/stream/message/xyz",
-            &[][..],
-            404,
-            "invalid from\n",
-        ),
-        ("GET /raft/stream/other/2", &[][..], 404, "invalid path\n"),
-        (
-            "GET /raft/stream/message/dead",
-            &[][..],
-            410,
-            "removed member\n",
-        ),
-        (
-            "POST /raft/stream/message/2",
-            &[][..],
-            405,
-            "Method Not Allowed\n",
-        ),
-        ("GET /raft", &[][..], 405, "Method Not Allowed\n"),
-        (
-            "POST /raft",
-            &[("X-Etcd-Cluster-ID", "c2")][..],
-            412,
-            "cluster ID mismatch\n",
-        ),
-        (
-            "POST /raft/snapshot",
-            &[][..],
-            400,
-            "error decoding raft message: unexpected EOF\n",
-        ),
-        ("GET /raft/elsewhere", &[][..], 404, "404 page not found\n"),
-    ];
-    for (line, changes, status, text) in cases {
+    let expect = async |line: &str, changes: &[(&str, &str)], status: u16, text: &str| {
         let response = send_request(&one, line, changes, b"").await;
-        check(&response, status, text);
+        check(&response, status, &format!("{text}\n"));
         if status != 404 || line.contains("stream") {
             let head = response.to_ascii_lowercase();
-            assert_eq!(
-                head.contains("x-etcd-cluster-id: c1"),
-                status != 405,
-                "{line}: {response}"
-            );
+            let has_cluster_id = head.contains("x-etcd-cluster-id: c1");
+            assert_eq!(has_cluster_id, status != 405, "{line}: {response}");
         }
+    };
+    for (header, value, text) in [
+        ("X-Etcd-Cluster-ID", "c2", "cluster ID mismatch"),
+        ("X-Etcd-Cluster-ID", "", "cluster ID mismatch"),
+        ("X-Server-Version", "2.3.0", "incompatible version"),
+        ("X-Server-Version", "", "incompatible version"),
+        ("X-Server-Version", "nonsense", "incompatible version"),
+        ("X-Min-Cluster-Version", "3.8.0", "incompatible version"),
+        ("X-Raft-To", "3", "to field mismatch"),
+        ("X-Raft-To", "", "to field mismatch"),
+    ] {
+        expect("GET /raft/stream/message/2", &[(header, value)], 412, text).await;
+    }
+    let other_cluster = [("X-Etcd-Cluster-ID", "c2")];
+    expect("POST /raft", &other_cluster, 412, "cluster ID mismatch").await;
+    let truncated = "error decoding raft message: unexpected EOF";
+    for (line, status, text) in [
+        ("GET /raft/stream/message/3", 404, "error sender not found"),
+        ("GET /raft/stream/message/xyz", 404, "invalid from"),
+        ("GET /raft/stream/other/2", 404, "invalid path"),
+        ("GET /raft/stream/message/dead", 410, "removed member"),
+        ("POST /raft/stream/message/2", 405, "Method Not Allowed"),
+        ("GET /raft", 405, "Method Not Allowed"),
+        ("POST /raft/snapshot", 400, truncated),
+        ("GET /raft/elsewhere", 404, "404 page not found"),
+    ] {
+        expect(line, &[], status, text).await;
     }
 }
 
@@ -165,29 +101,17 @@ async fn posted_messages_are_validated() {
     let (mut one, _two) = pair().await;
     let post = async |message: Vec<u8>| send_request(&one, "POST /raft", &[], &message).await;
     let message = |from, to| {
-        quorate_proto::raftpb::Message {
-            from,
-            to,
-            ..heartbeat(6)
-        }
-        .encode_to_vec()
+        let mut message = heartbeat(6);
+        (message.from, message.to) = (from, to);
+        message.encode_to_vec()
     };
     check(&post(message(2, 1)).await, 204, "\r\n\r\n");
-    check(
-        &post(message(2, 5)).await,
-        403,
-        r#"{"message":"cannot process message to mismatch member"}"#,
-    );
-    check(
-        &post(message(0xdead, 1)).await,
-        403,
-        r#"{"message":"cannot process message from removed member"}"#,
-    );
-    check(
-        &post(b"\xff\xff".to_vec()).await,
-        400,
-        "error unmarshalling raft message\n",
-    );
+    let text = r#"{"message":"cannot process message to mismatch member"}"#;
+    check(&post(message(2, 5)).await, 403, text);
+    let text = r#"{"message":"cannot process message from removed member"}"#;
+    check(&post(message(0xdead, 1)).await, 403, text);
+    let text = "error unmarshalling raft message\n";
+    check(&post(b"\xff\xff".to_vec()).await, 400, text);
     assert_eq!(one.message().await.commit, 6);
 }
 
@@ -222,13 +146,7 @@ async fn malformed_request_affects_only_its_connection() {
 #[tokio::test]
 async fn malformed_stream_is_redialed() {
     let mut one = Member::start(1).await;
-    let fake_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peer_urls = vec![format!("http://{}", fake_peer.local_addr().unwrap())];
-    one.transport
-        .update_peers(vec![quorate_core::boundary::Peer {
-            member: MemberId(2),
-            peer_urls,
-        }]);
+    let fake_peer = one.set_fake_peer(MemberId(2)).await;
     let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff\r\n";
     let mut dials = 0;
     while dials < 6 {
@@ -263,40 +181,27 @@ async fn connection_without_complete_request_is_closed() {
 #[tokio::test]
 async fn peer_queries_and_lease_requests_are_served() {
     let (one, two) = pair().await;
-    let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
-    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).unwrap();
+    let (client, endpoint) = (peer_client(), one.endpoint());
 
     let (cluster, members) = client.members(&endpoint).await.unwrap();
     assert_eq!((cluster, members[0].id), (CLUSTER, 9));
     assert_eq!(client.versions(&endpoint).await.unwrap().cluster, "3.7.0");
     assert!(!client.downgrade_enabled(&endpoint).await.unwrap());
 
-    let hash = client
-        .hash_kv(&endpoint, CLUSTER, Revision(0))
-        .await
-        .unwrap();
+    let hash_kv = |cluster, revision| client.hash_kv(&endpoint, cluster, Revision(revision));
+    let hash = hash_kv(CLUSTER, 0).await.unwrap();
     assert_eq!(
         (hash.hash, hash.compact_revision, hash.hash_revision),
         (4, -1, 10)
     );
-    let error = client
-        .hash_kv(&endpoint, CLUSTER, Revision(11))
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("400") && error.ends_with("mvcc: required revision is a future revision"),
-        "{error}"
-    );
-    let error = client
-        .hash_kv(&endpoint, ClusterId(5), Revision(0))
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("412") && error.ends_with("cluster ID mismatch"),
-        "{error}"
-    );
+    let future_revision = "mvcc: required revision is a future revision";
+    for (cluster, revision, status, text) in [
+        (CLUSTER, 11, "400", future_revision),
+        (ClusterId(5), 0, "412", "cluster ID mismatch"),
+    ] {
+        let error = hash_kv(cluster, revision).await.unwrap_err().to_string();
+        assert!(error.contains(status) && error.ends_with(text), "{error}");
+    }
 
     assert_eq!(two.transport.lease_renew(one.id, LEASE).await.unwrap(), 60);
     let missing = two.transport.lease_renew(one.id, LeaseId(1)).await;
@@ -305,79 +210,45 @@ async fn peer_queries_and_lease_requests_are_served() {
     assert!(matches!(stuck, Err(CallError::Timeout(_))));
     let unknown = two.transport.lease_renew(MemberId(50), LEASE).await;
     assert!(matches!(unknown, Err(CallError::UnknownMember)));
-    let lease = two
-        .transport
-        .lease_time_to_live(one.id, LEASE, true)
-        .await
-        .unwrap();
+    let time_to_live = |lease| two.transport.lease_time_to_live(one.id, lease, true);
+    let lease = time_to_live(LEASE).await.unwrap();
     assert_eq!(
         (lease.id, lease.ttl, lease.granted_ttl, lease.keys.len()),
         (LEASE.0, 5, 60, 1)
     );
-    let missing = two
-        .transport
-        .lease_time_to_live(one.id, LeaseId(1), true)
-        .await;
+    let missing = time_to_live(LeaseId(1)).await;
     assert!(matches!(missing, Err(CallError::NotFound(_))));
 }
 
 #[tokio::test]
 async fn peer_queries_validate_method_and_body() {
     let one = Member::start(1).await;
-    for path in [
-        "/members",
-        "/version",
-        "/downgrade/enabled",
-        "/members/hashkv",
+    let (wrong_method, malformed) = ("Method Not Allowed\n", "error unmarshalling request\n");
+    let too_large = vec![0; 65_537];
+    for (line, body, status, text) in [
+        ("POST /members", &b""[..], 405, wrong_method),
+        ("POST /version", b"", 405, wrong_method),
+        ("POST /downgrade/enabled", b"", 405, wrong_method),
+        ("POST /members/hashkv", b"", 405, wrong_method),
+        ("GET /leases", b"", 405, wrong_method),
+        ("POST /leases", &too_large, 413, "request body too large\n"),
+        ("POST /leases", b"\xff", 400, malformed),
+        ("POST /leases/internal", b"", 400, malformed),
+        ("GET /members/hashkv", b"no json", 400, malformed),
+        ("GET /elsewhere", b"", 404, "404 page not found\n"),
     ] {
-        check(
-            &send_request(&one, &format!("POST {path}"), &[], b"").await,
-            405,
-            "Method Not Allowed\n",
-        );
+        check(&send_request(&one, line, &[], body).await, status, text);
     }
-    check(
-        &send_request(&one, "GET /leases", &[], b"").await,
-        405,
-        "Method Not Allowed\n",
-    );
-    check(
-        &send_request(&one, "POST /leases", &[], &[0; 65_537]).await,
-        413,
-        "request body too large\n",
-    );
-    check(
-        &send_request(&one, "POST /leases", &[], b"\xff").await,
-        400,
-        "error unmarshalling request\n",
-    );
-    check(
-        &send_request(&one, "POST /leases/internal", &[], b"").await,
-        400,
-        "error unmarshalling request\n",
-    );
-    check(
-        &send_request(&one, "GET /members/hashkv", &[], b"no json").await,
-        400,
-        "error unmarshalling request\n",
-    );
-    check(
-        &send_request(&one, "GET /elsewhere", &[], b"").await,
-        404,
-        "404 page not found\n",
-    );
     let probe = send_request(&one, "GET /raft/probing", &[], b"").await;
     assert!(probe.contains(r#"{"OK":true,"Now":"20"#), "{probe}");
 }
 
 #[tokio::test]
 async fn idle_connections_do_not_block_requests() {
-    let one = Arc::new(Member::start(1).await);
+    let one = Member::start(1).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
         idle.push(TcpStream::connect(one.address).await.unwrap());
     }
-    let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
-    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).unwrap();
-    client.versions(&endpoint).await.unwrap();
+    peer_client().versions(&one.endpoint()).await.unwrap();
 }

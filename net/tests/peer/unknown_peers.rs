@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use quorate_core::MemberId;
-use quorate_core::boundary::Peer;
 use quorate_net::peer::{PeerEvent, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::member::{Member, heartbeat};
+use super::member::{CLUSTER, Member, config, heartbeat};
 
 /// Connects both members and waits for a message from `peer`. Panics if `member` is reported as
 /// removed first.
@@ -26,45 +25,22 @@ async fn expect_message_from(member: &mut Member, peer: &Member) {
     }
 }
 
-/// A raw TCP server that listens at a peer's address.
-struct FakePeer(TcpListener);
-
-impl FakePeer {
-    async fn listen() -> Self {
-        Self(TcpListener::bind("127.0.0.1:0").await.unwrap())
-    }
-
-    fn as_peer(&self, member: MemberId) -> Peer {
-        let address = self.0.local_addr().unwrap();
-        Peer {
-            member,
-            peer_urls: vec![format!("http://{address}")],
-        }
-    }
-
-    /// Accepts the next request, and returns its method and path together with the connection.
-    async fn next_request(&self) -> (String, TcpStream) {
-        let (mut stream, _) = self.0.accept().await.unwrap();
-        let mut request = vec![0; 4096];
-        let read = stream.read(&mut request).await.unwrap();
-        let request = String::from_utf8_lossy(&request[..read]);
-        let line = request.split(" HTTP").next().unwrap_or_default();
-        (line.to_owned(), stream)
-    }
+/// Accepts the next request, and returns its method and path together with the connection.
+async fn next_request(listener: &TcpListener) -> (String, TcpStream) {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let mut request = vec![0; 4096];
+    let read = stream.read(&mut request).await.unwrap();
+    let request = String::from_utf8_lossy(&request[..read]);
+    let line = request.split(" HTTP").next().unwrap_or_default();
+    (line.to_owned(), stream)
 }
 
 #[tokio::test]
 async fn wrong_member_at_peer_address_does_not_cause_removal() {
-    let (mut one, two, three) = (
-        Member::start(1).await,
-        Member::start(2).await,
-        Member::start(3).await,
-    );
+    let (mut one, two) = (Member::start(1).await, Member::start(2).await);
+    let three = Member::start(3).await;
     three.transport.update_peers(vec![one.peer()]);
-    one.transport.update_peers(vec![Peer {
-        member: two.id,
-        ..three.peer()
-    }]);
+    one.set_peer(two.id, three.endpoint().to_string());
     one.send(two.id, [heartbeat(1)]);
     assert_eq!(one.event().await, PeerEvent::Unreachable(two.id));
     expect_message_from(&mut one, &two).await;
@@ -82,12 +58,11 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
         // Start new members in each iteration, because a stream left from the previous one could
         // lose a message.
         let (mut one, two) = (Member::start(1).await, Member::start(2).await);
-        let fake_peer = FakePeer::listen().await;
-        one.transport.update_peers(vec![fake_peer.as_peer(two.id)]);
+        let fake_peer = one.set_fake_peer(two.id).await;
         one.send(two.id, [heartbeat(1)]);
         let mut pending = vec!["POST /raft", "GET /raft/stream/m"];
         while !pending.is_empty() {
-            let (request_line, mut stream) = fake_peer.next_request().await;
+            let (request_line, mut stream) = next_request(&fake_peer).await;
             let response =
                 format!("HTTP/1.1 {response}Connection: close\r\nContent-Length: 0\r\n\r\n");
             // The member may already have closed the connection.
@@ -103,17 +78,16 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
 async fn silent_peer_becomes_inactive() {
     let config = TransportConfig {
         read_timeout: Duration::from_millis(50),
-        ..TransportConfig::new(Duration::from_secs(1))
+        ..config()
     };
-    let address = "127.0.0.1:0".parse().unwrap();
-    let one = Member::start_with(1, address, config).await;
-    let fake_peer = FakePeer::listen().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let one = Member::serve(MemberId(1), CLUSTER, listener, config);
     let two = MemberId(2);
-    one.transport.update_peers(vec![fake_peer.as_peer(two)]);
+    let fake_peer = one.set_fake_peer(two).await;
     // Accept both streams and then send nothing, not even EOF.
     let mut open = Vec::new();
     while open.len() < 2 {
-        let (request_line, mut stream) = fake_peer.next_request().await;
+        let (request_line, mut stream) = next_request(&fake_peer).await;
         if request_line.starts_with("GET /raft/stream/") {
             let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
             stream.write_all(response).await.unwrap();

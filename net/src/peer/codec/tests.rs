@@ -95,32 +95,25 @@ fn an_empty_delta_is_an_append_without_entries() {
 
 #[test]
 fn malformed_frames_are_rejected() {
-    let cases = [
-        (Stream::Message, "ffffffffffffffff"),
-        (Stream::Message, "0000000020000001"),
-        (Stream::Message, "0000000000000003 ffffff"),
-        (Stream::MsgApp, "03"),
-        (Stream::MsgApp, "02 ffffffffffffffff"),
-        (Stream::MsgApp, "02 0000000000000002 0808"),
-        (
-            Stream::MsgApp,
-            "01 0000000000000001 0000000000000007 10021807220159 0000000000000006",
-        ),
-        (
-            Stream::MsgApp,
-            "02 0000000000000002 0803 01 ffffffffffffffff",
-        ),
-        (
-            Stream::MsgApp,
-            "02 0000000000000002 0803 01 0000000000000001 ffffffffffffffff",
-        ),
-        // An append at index `u64::MAX`, followed by a delta that overflows it.
-        (
-            Stream::MsgApp,
-            "02 000000000000000d 080330ffffffffffffffffff01 01 0000000000000001 0000000000000000 0000000000000000",
-        ),
+    let message_stream = [
+        "ffffffffffffffff",
+        "0000000020000001",
+        "0000000000000003 ffffff",
     ];
-    for (stream, text) in cases {
+    let msgapp_stream = [
+        "03",
+        "02 ffffffffffffffff",
+        "02 0000000000000002 0808",
+        "01 0000000000000001 0000000000000007 10021807220159 0000000000000006",
+        "02 0000000000000002 0803 01 ffffffffffffffff",
+        "02 0000000000000002 0803 01 0000000000000001 ffffffffffffffff",
+        // An append at index `u64::MAX`, followed by a delta that overflows it.
+        "02 000000000000000d 080330ffffffffffffffffff01 01 0000000000000001 0000000000000000 0000000000000000",
+    ];
+    let cases = message_stream
+        .map(|text| (Stream::Message, text))
+        .into_iter();
+    for (stream, text) in cases.chain(msgapp_stream.map(|text| (Stream::MsgApp, text))) {
         assert!(decode(stream, &unhex(text), usize::MAX).is_err(), "{text}");
     }
 }

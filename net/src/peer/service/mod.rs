@@ -178,7 +178,7 @@ impl<N: LocalNode> Service<N> {
                     Some(tls) => tls
                         .accept(stream, remote)
                         .await
-                        .map(|secured| Connection::secured(secured, write_timeout)),
+                        .map(|secured| Connection::from_boxed(secured, write_timeout)),
                 };
                 // `PeerTls::accept` has already logged a failed handshake.
                 if let Ok(connection) = connection {
@@ -235,6 +235,11 @@ impl<N: LocalNode> Service<N> {
             _ if path.starts_with("/raft/stream/") => self.stream(&parts),
             _ => error_response(StatusCode::NOT_FOUND, "404 page not found"),
         }
+    }
+
+    /// Returns an error response with the cluster ID header.
+    fn error(&self, status: StatusCode, message: &str) -> Response<PeerBody> {
+        self.with_cluster_id(error_response(status, message))
     }
 
     /// Adds the cluster ID header to `response`.

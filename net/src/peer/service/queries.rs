@@ -9,7 +9,7 @@ use hyper::body::Body;
 use quorate_core::{MemberId, RequestError, Revision};
 use tracing::warn;
 
-use super::responses::{error_response, full_response, require_method};
+use super::responses::{error_response, full_response, json_response, require_method};
 use super::{LocalNode, PeerBody, Service};
 use crate::peer::client::{JSON, PROMOTE_PATH, collect};
 use crate::peer::identity::X_CLUSTER_ID;
@@ -18,19 +18,11 @@ use crate::peer::limits::LEASE_REQUEST_BYTES_MAX;
 
 impl<N: LocalNode> Service<N> {
     pub(super) fn members(&self) -> Response<PeerBody> {
-        full_response(
-            StatusCode::OK,
-            JSON,
-            json::write_members(self.node.members()),
-        )
+        json_response(json::write_members(self.node.members()))
     }
 
     pub(super) fn version(&self) -> Response<PeerBody> {
-        full_response(
-            StatusCode::OK,
-            JSON,
-            serde_json::to_vec(&self.node.versions()).expect("versions always serialize"),
-        )
+        json_response(serde_json::to_vec(&self.node.versions()).expect("versions always serialize"))
     }
 
     pub(super) async fn downgrade_enabled(&self, parts: &Parts) -> Response<PeerBody> {
@@ -38,11 +30,7 @@ impl<N: LocalNode> Service<N> {
             return refusal;
         }
         self.with_cluster_id(match self.node.downgrade_enabled().await {
-            Ok(enabled) => full_response(
-                StatusCode::OK,
-                "text/plain",
-                enabled.to_string().into_bytes(),
-            ),
+            Ok(enabled) => full_response(StatusCode::OK, "text/plain", enabled.to_string().into()),
             Err(error) => error_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 &format!("failed linearized read: {error}"),
@@ -71,11 +59,9 @@ impl<N: LocalNode> Service<N> {
             return error_response(StatusCode::BAD_REQUEST, "error unmarshalling request");
         };
         match self.node.hash_kv(Revision(revision)).await {
-            Ok(response) => self.with_cluster_id(full_response(
-                StatusCode::OK,
-                JSON,
-                json::write_hash_response(&response),
-            )),
+            Ok(response) => {
+                self.with_cluster_id(json_response(json::write_hash_response(&response)))
+            }
             Err(error) => {
                 let message = error.message();
                 error_response(
@@ -93,12 +79,12 @@ impl<N: LocalNode> Service<N> {
         let id = parts.uri.path().trim_start_matches(PROMOTE_PATH);
         let Ok(id) = id.parse() else {
             let error = format!("member {id} not found in cluster");
-            return self.with_cluster_id(error_response(StatusCode::NOT_FOUND, &error));
+            return self.error(StatusCode::NOT_FOUND, &error);
         };
         let token = parts.headers.get(AUTHORIZATION).cloned();
         let promoted = self.node.promote(MemberId(id), token).await;
         self.with_cluster_id(match promoted {
-            Ok(members) => full_response(StatusCode::OK, JSON, json::write_members(members)),
+            Ok(members) => json_response(json::write_members(members)),
             Err(RequestError::MemberNotFound) => {
                 error_response(StatusCode::NOT_FOUND, "membership: ID not found")
             }

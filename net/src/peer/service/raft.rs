@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::Either;
 use hyper::body::Body;
 use quorate_core::MemberId;
@@ -31,23 +31,13 @@ impl<N: LocalNode> Service<N> {
             return refusal;
         }
         self.add_remote(parts);
-        let Ok(body) = collect(
-            body,
-            usize::try_from(MESSAGE_BYTES_MAX).unwrap_or(usize::MAX),
-        )
-        .await
-        else {
-            return self.with_cluster_id(error_response(
-                StatusCode::BAD_REQUEST,
-                "error reading raft message",
-            ));
+        let bytes_max = usize::try_from(MESSAGE_BYTES_MAX).unwrap_or(usize::MAX);
+        let Ok(body) = collect(body, bytes_max).await else {
+            return self.error(StatusCode::BAD_REQUEST, "error reading raft message");
         };
         let bytes = body.len();
         let Ok(message) = decode::<Message>(body) else {
-            return self.with_cluster_id(error_response(
-                StatusCode::BAD_REQUEST,
-                "error unmarshalling raft message",
-            ));
+            return self.error(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
         };
         let from = MemberId(message.from);
         if let Some(refusal) = self.reject_invalid_message(&message) {
@@ -55,10 +45,10 @@ impl<N: LocalNode> Service<N> {
         }
         if message.r#type == i32::from(MessageType::MsgSnap) {
             // A snapshot message sent here has no snapshot data, so it must not reach the node.
-            return self.with_cluster_id(error_response(
+            return self.error(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "error processing raft message",
-            ));
+            );
         }
         self.transport.record_received(from, bytes);
         self.transport
@@ -80,14 +70,11 @@ impl<N: LocalNode> Service<N> {
             Ok(message) => message,
             Err(error) => {
                 let error = format!("error decoding raft message: {error}");
-                return self.with_cluster_id(error_response(StatusCode::BAD_REQUEST, &error));
+                return self.error(StatusCode::BAD_REQUEST, &error);
             }
         };
         if message.r#type != i32::from(MessageType::MsgSnap) {
-            return self.with_cluster_id(error_response(
-                StatusCode::BAD_REQUEST,
-                "wrong raft message type",
-            ));
+            return self.error(StatusCode::BAD_REQUEST, "wrong raft message type");
         }
         let from = MemberId(message.from);
         if let Some(refusal) = self.reject_invalid_message(&message) {
@@ -104,7 +91,7 @@ impl<N: LocalNode> Service<N> {
             Err(error) => {
                 warn!(peer, error, "failed to save incoming database snapshot");
                 let error = format!("failed to save KV snapshot: {error}");
-                self.with_cluster_id(error_response(StatusCode::INTERNAL_SERVER_ERROR, &error))
+                self.error(StatusCode::INTERNAL_SERVER_ERROR, &error)
             }
         }
     }
@@ -150,11 +137,7 @@ impl<N: LocalNode> Service<N> {
         match self.transport.attach(from, stream) {
             Some(body) => Response::new(Either::Right(body)),
             None => {
-                if let Some(urls) = parts
-                    .headers
-                    .get(&X_PEER_URLS)
-                    .and_then(|urls| urls.to_str().ok())
-                {
+                if let Some(urls) = header_text(parts, &X_PEER_URLS) {
                     self.transport.add_remote(from, urls);
                 }
                 error_response(StatusCode::NOT_FOUND, "error sender not found")
@@ -173,9 +156,8 @@ impl<N: LocalNode> Service<N> {
                  the copy, delete its data directory, and add it as a new member"
             );
         }
-        let process = parts.headers.get(&X_PROCESS);
         // etcd members do not send a process ID.
-        if let Some(process) = process.and_then(|process| process.to_str().ok()) {
+        if let Some(process) = header_text(parts, &X_PROCESS) {
             self.transport.check_duplicate(from, process);
         }
     }
@@ -189,23 +171,13 @@ impl<N: LocalNode> Service<N> {
         let refusal = self.transport.identity().check(&parts.headers).err()?;
         let from = parts.headers.get(&X_SERVER_FROM);
         warn!(?from, path = parts.uri.path(), %refusal, "rejected request from peer");
-        Some(self.with_cluster_id(error_response(
-            StatusCode::PRECONDITION_FAILED,
-            &refusal.to_string(),
-        )))
+        Some(self.error(StatusCode::PRECONDITION_FAILED, &refusal.to_string()))
     }
 
     fn add_remote(&self, parts: &Parts) {
-        let header = |name| {
-            parts
-                .headers
-                .get(name)
-                .and_then(|value: &HeaderValue| value.to_str().ok())
-        };
-        if let (Some(from), Some(urls)) = (
-            header(&X_SERVER_FROM).and_then(parse_hex),
-            header(&X_PEER_URLS),
-        ) {
+        if let Some(from) = header_text(parts, &X_SERVER_FROM).and_then(parse_hex)
+            && let Some(urls) = header_text(parts, &X_PEER_URLS)
+        {
             self.transport.add_remote(MemberId(from), urls);
         }
     }
@@ -222,4 +194,8 @@ impl<N: LocalNode> Service<N> {
         };
         Some(self.with_cluster_id(forbidden(reason)))
     }
+}
+
+fn header_text<'a>(parts: &'a Parts, name: &HeaderName) -> Option<&'a str> {
+    parts.headers.get(name)?.to_str().ok()
 }

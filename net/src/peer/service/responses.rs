@@ -24,11 +24,8 @@ pub(super) fn require_method(method: &Method, parts: &Parts) -> Option<Response<
 
 /// Returns a plain-text error response in the format of Go's `http.Error`.
 pub(super) fn error_response(status: StatusCode, message: &str) -> Response<PeerBody> {
-    let mut response = full_response(
-        status,
-        "text/plain; charset=utf-8",
-        format!("{message}\n").into_bytes(),
-    );
+    let body = format!("{message}\n").into_bytes();
+    let mut response = full_response(status, "text/plain; charset=utf-8", body);
     response
         .headers_mut()
         .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -37,13 +34,13 @@ pub(super) fn error_response(status: StatusCode, message: &str) -> Response<Peer
 
 /// Returns a 403 response in etcd's JSON error format.
 pub(super) fn forbidden(message: &str) -> Response<PeerBody> {
-    full_response(
-        StatusCode::FORBIDDEN,
-        JSON,
-        serde_json::json!({ "message": message })
-            .to_string()
-            .into_bytes(),
-    )
+    let body = serde_json::json!({ "message": message }).to_string();
+    full_response(StatusCode::FORBIDDEN, JSON, body.into_bytes())
+}
+
+/// Returns a 200 response with a JSON body.
+pub(super) fn json_response(body: Vec<u8>) -> Response<PeerBody> {
+    full_response(StatusCode::OK, JSON, body)
 }
 
 /// Returns a response without a body.

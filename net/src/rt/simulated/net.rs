@@ -22,7 +22,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::future::poll_fn;
@@ -305,11 +305,7 @@ impl TcpStream {
         }
         let mut bytes = [0; READ_BYTES];
         let mut buffer = ReadBuf::new(&mut bytes);
-        match Pin::new(&mut inner.stream).poll_read(context, &mut buffer) {
-            Poll::Pending => return Poll::Pending,
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            Poll::Ready(Ok(())) => {}
-        }
+        ready!(Pin::new(&mut inner.stream).poll_read(context, &mut buffer))?;
         inner.ended = buffer.filled().is_empty();
         inner.received.extend_from_slice(buffer.filled());
         Poll::Ready(Ok(()))
@@ -437,11 +433,7 @@ impl AsyncRead for TcpStream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         loop {
-            match self.poll_read_ready(context) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Ready(Ok(())) => {}
-            }
+            ready!(self.poll_read_ready(context))?;
             match self.try_read(into.initialize_unfilled()) {
                 Ok(length) => {
                     into.advance(length);
@@ -465,11 +457,7 @@ impl AsyncWrite for TcpStream {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 done => return Poll::Ready(done),
             }
-            match self.poll_writable(context) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                Poll::Ready(Ok(())) => {}
-            }
+            ready!(self.poll_writable(context))?;
         }
     }
 

@@ -104,14 +104,7 @@ fn the_search_for_a_path_is_bounded() {
 #[tokio::test]
 async fn a_handshake_verifies_hosts_that_are_not_public_dns_names() {
     let ca = TestCa::new();
-    let hosts = &["*.etcd", "etcd.1"];
-    ca.issue(
-        "server",
-        LeafParams {
-            hosts,
-            ..LeafParams::default()
-        },
-    );
+    ca.issue("server", LeafParams::for_hosts(&["*.etcd", "etcd.1"]));
     let server = ca.settings("server", false);
     for (host, is_valid) in [
         ("a.etcd", true),
@@ -124,7 +117,7 @@ async fn a_handshake_verifies_hosts_that_are_not_public_dns_names() {
             server_name: host.to_owned(),
             ..ca.anonymous_client()
         };
-        match handshake_from_settings(&server, &client).await {
+        match connect(&server, &client).await {
             Ok(_) => assert!(is_valid, "{host}"),
             Err(error) => {
                 let reason = reason(&error);

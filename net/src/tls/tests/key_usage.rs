@@ -19,7 +19,7 @@ async fn mutual_handshake(leaf: LeafParams<'_>) -> io::Result<Negotiated> {
     let ca = TestCa::new();
     ca.issue("both", leaf);
     let both = ca.settings("both", true);
-    handshake_from_settings(&both, &both).await
+    connect(&both, &both).await
 }
 
 #[tokio::test]
@@ -30,10 +30,10 @@ async fn ca_certificate_is_accepted_as_leaf() {
 
 #[tokio::test]
 async fn any_key_usage_allows_client_and_server() {
-    for may_sign in [false, true] {
+    for is_ca in [false, true] {
         let leaf = LeafParams {
             purposes: &[Purpose::CodeSigning, Purpose::Any],
-            is_ca: may_sign,
+            is_ca,
             ..CA_LEAF
         };
         mutual_handshake(leaf).await.unwrap();
@@ -42,34 +42,25 @@ async fn any_key_usage_allows_client_and_server() {
 
 #[tokio::test]
 async fn ca_leaf_is_checked_for_expiry_host_and_usage() {
+    let changed = |change: fn(&mut LeafParams<'static>)| {
+        let mut leaf = CA_LEAF;
+        change(&mut leaf);
+        leaf
+    };
+    let wrong_usage = "incompatible key usage";
     for (expected, leaf) in [
-        (
-            "expired",
-            LeafParams {
-                days: (-2, -1),
-                ..CA_LEAF
-            },
-        ),
+        ("expired", changed(|leaf| leaf.days = (-2, -1))),
         (
             "not valid for name",
-            LeafParams {
-                hosts: &["elsewhere"],
-                ..CA_LEAF
-            },
+            changed(|leaf| leaf.hosts = &["other"]),
         ),
         (
-            "incompatible key usage",
-            LeafParams {
-                purposes: &[Purpose::ClientAuth],
-                ..CA_LEAF
-            },
+            wrong_usage,
+            changed(|leaf| leaf.purposes = &[Purpose::ClientAuth]),
         ),
         (
-            "incompatible key usage",
-            LeafParams {
-                purposes: &[Purpose::CodeSigning],
-                ..CA_LEAF
-            },
+            wrong_usage,
+            changed(|leaf| leaf.purposes = &[Purpose::CodeSigning]),
         ),
     ] {
         let result = mutual_handshake(leaf).await.expect_err(expected);
@@ -83,7 +74,7 @@ async fn ca_leaf_from_untrusted_issuer_is_rejected() {
     let (ca, other) = (TestCa::new(), TestCa::new());
     other.issue("server", CA_LEAF);
     let server = other.settings("server", false);
-    let result = handshake_from_settings(&server, &ca.anonymous_client()).await;
+    let result = connect(&server, &ca.anonymous_client()).await;
     let message = reason(&result.unwrap_err());
     assert!(message.contains("signed by unknown authority"), "{message}");
 }

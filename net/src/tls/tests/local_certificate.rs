@@ -9,10 +9,7 @@ use super::*;
 #[tokio::test]
 async fn certificate_reloads_without_restart_unless_invalid() {
     let ca = TestCa::new();
-    let named = |common_name| LeafParams {
-        common_name,
-        ..LeafParams::default()
-    };
+    let named = LeafParams::named;
     ca.issue("server", LeafParams::default());
     ca.issue("client", named("before"));
     let server = ServerTls::new(&ca.settings("server", true)).unwrap();
@@ -27,10 +24,7 @@ async fn certificate_reloads_without_restart_unless_invalid() {
     std::fs::write(ca.path("client.key"), b"").unwrap();
     assert_eq!(name().await, "afterwards");
 
-    let expired = LeafParams {
-        days: (-3, -1),
-        ..LeafParams::default()
-    };
+    let expired = LeafParams::valid_for((-3, -1));
     ca.issue("client", named("client"));
     ca.issue("server", expired);
     let result = handshake(&server, &client, LOOPBACK).await;
@@ -56,13 +50,9 @@ async fn self_signed_certificate_is_reused_and_works_as_a_ca() {
         trusted_ca_file: generated.cert_file.clone(),
         ..TlsInfo::default()
     };
-    handshake_from_settings(&generated, &trusting_client)
-        .await
-        .unwrap();
-    handshake_from_settings(&generated, &generated)
-        .await
-        .unwrap();
-    handshake_from_settings(&generated, &TestCa::new().anonymous_client())
+    connect(&generated, &trusting_client).await.unwrap();
+    connect(&generated, &generated).await.unwrap();
+    connect(&generated, &TestCa::new().anonymous_client())
         .await
         .unwrap_err();
 

@@ -56,7 +56,7 @@ async fn handshake(server: &ServerTls, client: &ClientTls, from: IpAddr) -> io::
     client_result.and(server_result)
 }
 
-async fn handshake_from_settings(server: &TlsInfo, client: &TlsInfo) -> io::Result<Negotiated> {
+async fn connect(server: &TlsInfo, client: &TlsInfo) -> io::Result<Negotiated> {
     let server = ServerTls::new(server).unwrap();
     let client = ClientTls::new(client).unwrap();
     handshake(&server, &client, LOOPBACK).await

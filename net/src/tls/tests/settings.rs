@@ -12,9 +12,7 @@ async fn handshake_uses_configured_version_suite_and_alpn() {
         cipher_suites: vec!["TLS_RSA_WITH_AES_128_CBC_SHA".to_owned(), suite.to_owned()],
         ..ca.settings("server", false)
     };
-    let negotiated = handshake_from_settings(&old, &ca.anonymous_client())
-        .await
-        .unwrap();
+    let negotiated = connect(&old, &ca.anonymous_client()).await.unwrap();
     assert_eq!(negotiated.version, Some(ProtocolVersion::TLSv1_2));
     assert_eq!(
         negotiated.suite,
@@ -25,7 +23,7 @@ async fn handshake_uses_configured_version_suite_and_alpn() {
         min_version: TlsVersion::parse("TLS1.3").unwrap(),
         ..ca.anonymous_client()
     };
-    handshake_from_settings(&old, &new).await.unwrap_err();
+    connect(&old, &new).await.unwrap_err();
 
     let server = ServerTls::new(&ca.settings("server", false)).unwrap();
     let client = ClientTls::new(&ca.anonymous_client()).unwrap();
@@ -41,54 +39,39 @@ async fn handshake_uses_configured_version_suite_and_alpn() {
 
 #[test]
 fn invalid_settings_fail_with_etcd_messages() {
-    let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-    let pair = TlsInfo {
-        cert_file: "c".to_owned(),
-        key_file: "k".to_owned(),
-        ..TlsInfo::default()
+    let error = |change: fn(&mut TlsInfo)| {
+        let mut info = TlsInfo {
+            cert_file: "c".to_owned(),
+            key_file: "k".to_owned(),
+            ..TlsInfo::default()
+        };
+        change(&mut info);
+        ServerTls::new(&info).unwrap_err().to_string()
     };
-    for (info, message) in [
-        (
-            TlsInfo {
-                key_file: String::new(),
-                ..pair.clone()
-            },
-            "KeyFile and CertFile must both be present[key: , cert: c]",
-        ),
-        (
-            TlsInfo {
-                client_cert_file: "d".to_owned(),
-                ..pair.clone()
-            },
-            "ClientKeyFile and ClientCertFile must both be present or both absent: key: , cert: d]",
-        ),
-        (
-            TlsInfo {
-                allowed_cns: texts(&["a", "b"]),
-                allowed_hostnames: texts(&["h"]),
-                ..pair.clone()
-            },
-            "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\" \"b\"], hostnames=[\"h\"])",
-        ),
-        (
-            TlsInfo {
-                cipher_suites: texts(&["NO_SUCH"]),
-                ..pair.clone()
-            },
-            "unexpected TLS cipher suite \"NO_SUCH\"",
-        ),
-        (
-            TlsInfo {
-                cipher_suites: texts(&["TLS_RSA_WITH_RC4_128_SHA"]),
-                ..pair.clone()
-            },
-            "none of the TLS cipher suites [\"TLS_RSA_WITH_RC4_128_SHA\"] is supported",
-        ),
-        (pair.clone(), "open c: no such file or directory"),
-    ] {
-        let error = ServerTls::new(&info).expect_err(message);
-        assert_eq!(error.to_string(), message);
-    }
+    assert_eq!(
+        error(|info| info.key_file.clear()),
+        "KeyFile and CertFile must both be present[key: , cert: c]"
+    );
+    assert_eq!(
+        error(|info| info.client_cert_file = "d".into()),
+        "ClientKeyFile and ClientCertFile must both be present or both absent: key: , cert: d]"
+    );
+    assert_eq!(
+        error(|info| {
+            info.allowed_cns = vec!["a".into(), "b".into()];
+            info.allowed_hostnames = vec!["h".into()];
+        }),
+        "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\" \"b\"], hostnames=[\"h\"])"
+    );
+    assert_eq!(
+        error(|info| info.cipher_suites = vec!["NO_SUCH".into()]),
+        "unexpected TLS cipher suite \"NO_SUCH\""
+    );
+    assert_eq!(
+        error(|info| info.cipher_suites = vec!["TLS_RSA_WITH_RC4_128_SHA".into()]),
+        "none of the TLS cipher suites [\"TLS_RSA_WITH_RC4_128_SHA\"] is supported"
+    );
+    assert_eq!(error(|_| ()), "open c: no such file or directory");
     assert_eq!(
         TlsVersion::parse("TLS1.1").unwrap_err().to_string(),
         "unexpected TLS version \"TLS1.1\" (must be one of: TLS1.2, TLS1.3)"

@@ -9,6 +9,7 @@ use rcgen::{
     RevokedCertParams, SerialNumber, SignatureAlgorithm, SigningKey as _,
 };
 use tempfile::TempDir;
+use x509_parser::asn1_rs::{Any, FromDer as _};
 
 use super::{TlsInfo, pem};
 
@@ -43,6 +44,29 @@ impl Default for LeafParams<'_> {
             days: (-1, 1),
             is_ca: false,
             purposes: &[],
+        }
+    }
+}
+
+impl<'a> LeafParams<'a> {
+    pub(super) fn named(common_name: &'a str) -> Self {
+        Self {
+            common_name,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn for_hosts(hosts: &'a [&'a str]) -> Self {
+        Self {
+            hosts,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn valid_for(days: (i64, i64)) -> Self {
+        Self {
+            days,
+            ..Self::default()
         }
     }
 }
@@ -170,23 +194,11 @@ impl TestCa {
 
 /// Splits a DER sequence into its elements, each including its header.
 fn parts(sequence: &[u8]) -> Vec<&[u8]> {
-    /// Returns the header length and the total length of a DER element.
-    fn lengths(element: &[u8]) -> (usize, usize) {
-        let first = usize::from(element[1]);
-        if first < 0x80 {
-            return (2, 2 + first);
-        }
-        let head = 2 + first - 0x80;
-        let length = element[2..head].iter();
-        let length = length.fold(0, |length, byte| length << 8 | usize::from(*byte));
-        (head, head + length)
-    }
-    let (head, all) = lengths(sequence);
-    let mut rest = &sequence[head..all];
+    let mut rest = Any::from_der(sequence).unwrap().1.data;
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        let (part, more) = rest.split_at(lengths(rest).1);
-        parts.push(part);
+        let (more, _) = Any::from_der(rest).unwrap();
+        parts.push(&rest[..rest.len() - more.len()]);
         rest = more;
     }
     parts

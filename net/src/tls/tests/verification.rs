@@ -14,45 +14,40 @@ async fn client_needs_server_ca_but_no_certificate() {
     let ca = TestCa::new();
     ca.issue("server", LeafParams::default());
     let server = ca.settings("server", false);
-    let negotiated = handshake_from_settings(&server, &ca.anonymous_client()).await;
+    let negotiated = connect(&server, &ca.anonymous_client()).await;
     assert_eq!(negotiated.unwrap().certificate, None);
-    handshake_from_settings(&server, &TestCa::new().anonymous_client())
+    connect(&server, &TestCa::new().anonymous_client())
         .await
         .unwrap_err();
     let insecure = TlsInfo {
         insecure_skip_verify: true,
         ..TestCa::new().anonymous_client()
     };
-    handshake_from_settings(&server, &insecure).await.unwrap();
+    connect(&server, &insecure).await.unwrap();
 }
 
 #[tokio::test]
 async fn trusted_ca_file_requires_client_certificates() {
     let ca = TestCa::new();
     ca.issue("server", LeafParams::default());
-    let leaf = LeafParams {
-        common_name: "alice",
-        ..LeafParams::default()
-    };
+    let leaf = LeafParams::named("alice");
     ca.issue("client", leaf);
     let server = ca.settings("server", true);
     let client = ca.settings("client", true);
-    let negotiated = handshake_from_settings(&server, &client).await.unwrap();
+    let negotiated = connect(&server, &client).await.unwrap();
     let presented = negotiated.certificate.unwrap();
     assert_eq!(presented.common_name, "alice");
     assert_eq!(presented.dns_names, ["localhost"]);
     assert_eq!(presented.addresses, [LOOPBACK]);
 
-    handshake_from_settings(&server, &ca.anonymous_client())
-        .await
-        .unwrap_err();
+    connect(&server, &ca.anonymous_client()).await.unwrap_err();
     let other = TestCa::new();
     other.issue("client", leaf);
     let client = TlsInfo {
         trusted_ca_file: ca.path("ca.pem"),
         ..other.settings("client", false)
     };
-    handshake_from_settings(&server, &client).await.unwrap_err();
+    connect(&server, &client).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -95,7 +90,7 @@ async fn p521_keys_are_supported() {
             max_version: TlsVersion::parse(version).unwrap(),
             ..ca.settings("client", true)
         };
-        let negotiated = handshake_from_settings(&ca.settings("server", true), &client).await;
+        let negotiated = connect(&ca.settings("server", true), &client).await;
         let presented = negotiated.unwrap().certificate;
         assert_eq!(presented.unwrap().dns_names, ["localhost"]);
     }
@@ -119,7 +114,7 @@ async fn x509_v1_client_certificates_are_supported() {
             max_version: TlsVersion::parse(version).unwrap(),
             ..client.clone()
         };
-        let negotiated = handshake_from_settings(&server, &client).await.unwrap();
+        let negotiated = connect(&server, &client).await.unwrap();
         let presented = negotiated.certificate.unwrap();
         assert_eq!(presented.common_name, "alice");
         assert!(presented.dns_names.is_empty());
@@ -132,12 +127,12 @@ async fn x509_v1_client_certificates_are_supported() {
         trusted_ca_file: ca.path("ca.pem"),
         ..other.settings("client", false)
     };
-    let result = handshake_from_settings(&server, &client).await;
+    let result = connect(&server, &client).await;
     result.unwrap_err();
     for days in [(-3, -1), (1, 3)] {
         ca.issue("client", LeafParams { days, ..alice });
         ca.convert_to_v1("client");
-        let result = handshake_from_settings(&server, &ca.settings("client", true)).await;
+        let result = connect(&server, &ca.settings("client", true)).await;
         result.unwrap_err();
     }
 }
@@ -148,16 +143,13 @@ async fn certificate_outside_validity_period_is_rejected() {
     ca.issue("server", LeafParams::default());
     let server = ca.settings("server", true);
     for days in [(-3, -1), (1, 3)] {
-        let leaf = LeafParams {
-            days,
-            ..LeafParams::default()
-        };
+        let leaf = LeafParams::valid_for(days);
         ca.issue("client", leaf);
-        let result = handshake_from_settings(&server, &ca.settings("client", true)).await;
+        let result = connect(&server, &ca.settings("client", true)).await;
         result.unwrap_err();
         ca.issue("late", leaf);
         let late = ca.settings("late", false);
-        let result = handshake_from_settings(&late, &ca.anonymous_client()).await;
+        let result = connect(&late, &ca.anonymous_client()).await;
         result.unwrap_err();
     }
 }
@@ -166,14 +158,11 @@ async fn certificate_outside_validity_period_is_rejected() {
 async fn allowlists_restrict_common_names_and_hosts() {
     let ca = TestCa::new();
     ca.issue("server", LeafParams::default());
-    ca.issue(
-        "client",
-        LeafParams {
-            common_name: "alice",
-            hosts: &["*.example.com", "10.0.0.7"],
-            ..LeafParams::default()
-        },
-    );
+    let leaf = LeafParams {
+        hosts: &["*.example.com", "10.0.0.7"],
+        ..LeafParams::named("alice")
+    };
+    ca.issue("client", leaf);
     let client = ca.settings("client", true);
     for (cns, hosts, is_accepted) in [
         (vec!["bob", "alice"], vec![], true),
@@ -189,7 +178,7 @@ async fn allowlists_restrict_common_names_and_hosts() {
             allowed_hostnames: texts(&hosts),
             ..ca.settings("server", true)
         };
-        let outcome = handshake_from_settings(&server, &client).await;
+        let outcome = connect(&server, &client).await;
         assert_eq!(
             outcome.is_ok(),
             is_accepted,
@@ -240,11 +229,7 @@ async fn client_address_must_match_certificate() {
         (&["localhost"], "10.0.0.8", false),
         (&[], "10.0.0.8", true),
     ] {
-        let leaf = LeafParams {
-            hosts,
-            ..LeafParams::default()
-        };
-        ca.issue("client", leaf);
+        ca.issue("client", LeafParams::for_hosts(hosts));
         let client = ClientTls::new(&ca.settings("client", true)).unwrap();
         let from = from.parse().unwrap();
         let info = ca.settings("server", true);

@@ -5,7 +5,6 @@
 //! ```
 #![no_main]
 
-#[path = "../targets.rs"]
 mod targets;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| targets::peer_frames(input));

@@ -2,11 +2,8 @@
 //! requests.
 //!
 //! ```text
-//! ETCD=/usr/bin/etcd cargo test -p quorate-net --test etcd
+//! ETCD=/usr/bin/etcd cargo test -p quorate-net --test peer etcd::
 //! ```
-
-#[path = "peer/fixed_node.rs"]
-mod fixed_node;
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -14,21 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_core::boundary::Peer;
 use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
-use quorate_net::peer::{
-    Endpoint, Identity, PeerClient, PeerEvent, Service, Transport, TransportConfig,
-};
+use quorate_net::peer::{Endpoint, PeerEvent};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{EntryType, Message, MessageType};
 use tokio::net::TcpListener;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio::time::{interval, sleep, timeout};
 
-use self::fixed_node::FixedNode;
+use super::member::{Member, config, peer_client};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -53,24 +45,12 @@ impl Etcd {
         let data_directory = directory.path().join("data");
         let log = std::fs::File::create(directory.path().join("log")).unwrap();
         let process = Command::new(binary)
-            .args([
-                "--name",
-                "real",
-                "--initial-cluster",
-                &format!("real={peer_url},ours={our_url}"),
-            ])
-            .args([
-                "--listen-peer-urls",
-                &peer_url,
-                "--initial-advertise-peer-urls",
-                &peer_url,
-            ])
-            .args([
-                "--listen-client-urls",
-                &client_url,
-                "--advertise-client-urls",
-                &client_url,
-            ])
+            .args(["--name", "real", "--initial-cluster"])
+            .arg(format!("real={peer_url},ours={our_url}"))
+            .args(["--listen-peer-urls", &peer_url])
+            .args(["--initial-advertise-peer-urls", &peer_url])
+            .args(["--listen-client-urls", &client_url])
+            .args(["--advertise-client-urls", &client_url])
             .arg("--data-dir")
             .arg(data_directory)
             .stdout(Stdio::null())
@@ -105,9 +85,7 @@ async fn free_address() -> SocketAddr {
 
 /// A follower that grants every vote and accepts every append.
 struct Follower {
-    id: MemberId,
-    transport: Arc<Transport>,
-    events: mpsc::UnboundedReceiver<PeerEvent>,
+    member: Member,
     /// Raft index and value of each received put, in order of arrival.
     puts: Vec<(u64, String)>,
 }
@@ -119,7 +97,7 @@ impl Follower {
         loop {
             tokio::select! {
                 result = &mut done => return result.unwrap(),
-                event = self.events.recv() => self.on_event(event.unwrap()),
+                event = self.member.events.recv() => self.on_event(event.unwrap()),
             }
         }
     }
@@ -135,8 +113,6 @@ impl Follower {
         };
         let response = Message {
             r#type: kind.into(),
-            to: message.from,
-            from: self.id.0,
             term: message.term,
             index,
             context: if kind == MessageType::MsgHeartbeatResp {
@@ -146,8 +122,7 @@ impl Follower {
             },
             ..Message::default()
         };
-        self.transport
-            .send(vec![(MemberId(message.from), response)]);
+        self.member.send(MemberId(message.from), [response]);
     }
 
     fn response_to(&mut self, message: &Message) -> Option<(MessageType, u64)> {
@@ -190,7 +165,7 @@ impl Follower {
 
 /// Polls etcd's member list, and returns the cluster ID, the test member's ID and etcd's member ID.
 async fn learn_ids(endpoint: &Endpoint, our_url: &str) -> (ClusterId, MemberId, MemberId) {
-    let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
+    let client = peer_client();
     let mut attempts = interval(Duration::from_millis(20));
     let ids = timeout(TEST_TIMEOUT, async {
         loop {
@@ -213,54 +188,21 @@ async fn join() -> (Etcd, Follower, MemberId) {
     let endpoint = Endpoint::parse(&etcd.peer_url).unwrap();
     let (cluster, id, etcd_id) = learn_ids(&endpoint, &our_url).await;
 
-    let (sender, events) = mpsc::unbounded_channel();
-    let identity = Identity {
-        member: id,
-        cluster,
-        peer_urls: vec![our_url],
-        process: 1,
-    };
-    let transport = Transport::new(
-        identity,
-        TransportConfig::new(Duration::from_secs(1)),
-        Handle::current(),
-        move |batch| {
-            for event in batch {
-                let _ = sender.send(event);
-            }
-        },
-    );
-    let transport = Arc::new(transport);
-    transport.update_peers(vec![Peer {
-        member: etcd_id,
-        peer_urls: vec![etcd.peer_url.clone()],
-    }]);
-    let service = Arc::new(Service::new(
-        Arc::clone(&transport),
-        Arc::new(FixedNode::default()),
-    ));
-    tokio::spawn(service.serve(listener, std::future::pending()));
-    (
-        etcd,
-        Follower {
-            id,
-            transport,
-            events,
-            puts: Vec::new(),
-        },
-        etcd_id,
-    )
+    let member = Member::serve(id, cluster, listener, config());
+    member.set_peer(etcd_id, etcd.peer_url.clone());
+    let puts = Vec::new();
+    (etcd, Follower { member, puts }, etcd_id)
 }
 
 #[tokio::test]
 async fn etcd_leader_replicates_over_both_streams() {
     if std::env::var_os("ETCD").is_none() {
-        eprintln!("nothing to talk to: ETCD names no real etcd 3.7");
+        eprintln!("skipped: set ETCD to the path of an etcd 3.7 binary");
         return;
     }
     const PUTS: usize = 300;
     let (etcd, mut follower, etcd_id) = join().await;
-    let transport = Arc::clone(&follower.transport);
+    let transport = Arc::clone(&follower.member.transport);
 
     let client_url = etcd.client_url.clone();
     follower
@@ -294,33 +236,19 @@ async fn etcd_leader_replicates_over_both_streams() {
             let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
             let lease = LeaseId(leases.lease_grant(grant).await.unwrap().into_inner().id);
             assert_eq!(transport.lease_renew(etcd_id, lease).await.unwrap(), 60);
-            let response = transport
-                .lease_time_to_live(etcd_id, lease, true)
-                .await
-                .unwrap();
-            assert_eq!(response.granted_ttl, 60);
-            let unknown = transport
-                .lease_renew(etcd_id, LeaseId(1))
-                .await
-                .unwrap_err();
+            let response = transport.lease_time_to_live(etcd_id, lease, true).await;
+            assert_eq!(response.unwrap().granted_ttl, 60);
+            let unknown = transport.lease_renew(etcd_id, LeaseId(1)).await;
+            let unknown = unknown.unwrap_err();
             assert_eq!(unknown.to_string(), "not found: lease not found");
 
             let at = &transport.endpoints(etcd_id)[0];
             let cluster = transport.identity().cluster;
-            let hash = transport
-                .client()
-                .hash_kv(at, cluster, Revision(0))
-                .await
-                .unwrap();
-            assert_eq!(hash.hash_revision, PUTS as i64 + 1);
+            let hash = transport.client().hash_kv(at, cluster, Revision(0)).await;
+            assert_eq!(hash.unwrap().hash_revision, PUTS as i64 + 1);
             assert!(!transport.client().downgrade_enabled(at).await.unwrap());
-            let versions = transport.peer_versions().await;
-            assert!(
-                versions[0]
-                    .1
-                    .as_ref()
-                    .is_some_and(|versions| versions.server.starts_with("3.7."))
-            );
+            let (_, versions) = transport.peer_versions().await.remove(0);
+            assert!(versions.unwrap().server.starts_with("3.7."));
 
             sleep(IDLE_PERIOD).await;
         })

@@ -1,6 +1,5 @@
 //! Replays the saved inputs of the fuzz target (`fuzz/seeds`), without a fuzzer.
 
-#[path = "../fuzz/targets.rs"]
 mod targets;
 
 #[test]
@@ -9,7 +8,8 @@ fn peer_frames_passes_on_saved_inputs() {
     let mut replayed = 0;
     for file in std::fs::read_dir(&directory).unwrap() {
         let path = file.unwrap().path();
-        println!("{}", path.display()); // On a failure, the last path printed above identifies the input.
+        // On failure, the last path printed identifies the input.
+        println!("{}", path.display());
         targets::peer_frames(&std::fs::read(path).unwrap());
         replayed += 1;
     }

@@ -1,0 +1,247 @@
+//! The client's methods for each RPC, and the retry policy of each.
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::*;
+use quorate_proto::v3electionpb::*;
+use quorate_proto::v3lockpb::*;
+use tokio::sync::mpsc::Receiver;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Response, Streaming};
+
+use super::RetryPolicy::{AtMostOnce, Idempotent};
+use super::{Client, ClientError};
+use crate::grpc::etcdserverpb::auth_client::AuthClient;
+use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
+use crate::grpc::etcdserverpb::kv_client::KvClient;
+use crate::grpc::etcdserverpb::lease_client::LeaseClient;
+use crate::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::grpc::etcdserverpb::watch_client::WatchClient;
+use crate::grpc::v3electionpb::election_client::ElectionClient;
+use crate::grpc::v3lockpb::lock_client::LockClient;
+
+impl Client {
+    /// Returns a KV stub with the configured message size limits.
+    fn kv(&self, channel: Channel) -> KvClient<Channel> {
+        KvClient::new(channel)
+            .max_decoding_message_size(self.config.response_bytes_max)
+            .max_encoding_message_size(self.config.request_bytes_max)
+    }
+
+    /// Reads a key or a range of keys.
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
+        let send = |channel, request| async move { self.kv(channel).range(request).await };
+        self.call(Idempotent, request, send).await
+    }
+
+    /// Reads a range with the streaming RPC and merges the chunks into one response.
+    pub async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
+        self.call(Idempotent, request, |channel, request| async move {
+            let mut chunks = self.kv(channel).range_stream(request).await?.into_inner();
+            let mut merged = RangeResponse::default();
+            while let Some(chunk) = chunks.message().await? {
+                let chunk = chunk.range_response.unwrap_or_default();
+                merged.header = chunk.header.or(merged.header);
+                merged.kvs.extend(chunk.kvs);
+                merged.more |= chunk.more;
+                merged.count = merged.count.max(chunk.count);
+            }
+            Ok(Response::new(merged))
+        })
+        .await
+    }
+
+    /// Writes a key.
+    pub async fn put(&self, request: PutRequest) -> Result<PutResponse, ClientError> {
+        let send = |channel, request| async move { self.kv(channel).put(request).await };
+        self.call(AtMostOnce, request, send).await
+    }
+
+    /// Deletes keys.
+    pub async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, ClientError> {
+        let send = |channel, request| async move { self.kv(channel).delete_range(request).await };
+        self.call(AtMostOnce, request, send).await
+    }
+
+    /// Executes a transaction. A read-only transaction is retried like a read.
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, ClientError> {
+        use request_op::Request::RequestRange;
+        let is_range = |operation: &RequestOp| matches!(operation.request, Some(RequestRange(_)));
+        let only_reads = request.success.iter().chain(&request.failure).all(is_range);
+        let policy = if only_reads { Idempotent } else { AtMostOnce };
+        let send = |channel, request| async move { self.kv(channel).txn(request).await };
+        self.call(policy, request, send).await
+    }
+
+    /// Compacts the key history up to a revision.
+    pub async fn compact(
+        &self,
+        request: CompactionRequest,
+    ) -> Result<CompactionResponse, ClientError> {
+        let send = |channel, request| async move { self.kv(channel).compact(request).await };
+        self.call(AtMostOnce, request, send).await
+    }
+
+    /// Opens a lease keep-alive stream, which yields one response per request, in order.
+    pub async fn lease_keep_alive(
+        &self,
+        requests: Receiver<LeaseKeepAliveRequest>,
+    ) -> Result<Streaming<LeaseKeepAliveResponse>, ClientError> {
+        let mut stub = LeaseClient::new(self.any_connection().await?);
+        let requests = self.request_with_leader(ReceiverStream::new(requests));
+        Ok(stub.lease_keep_alive(requests).await?.into_inner())
+    }
+
+    /// Opens a watch stream. The stream fails if the serving member loses its leader.
+    pub async fn watch(
+        &self,
+        requests: Receiver<WatchRequest>,
+    ) -> Result<Streaming<WatchResponse>, ClientError> {
+        let mut stub = WatchClient::new(self.any_connection().await?)
+            .max_decoding_message_size(self.config.response_bytes_max);
+        let requests = self.request_with_leader(ReceiverStream::new(requests));
+        Ok(stub.watch(requests).await?.into_inner())
+    }
+
+    /// Resigns leadership of an election.
+    pub async fn resign(&self, leader: LeaderKey) -> Result<ResignResponse, ClientError> {
+        let leader = Some(leader);
+        let send = |channel, request| async { ElectionClient::new(channel).resign(request).await };
+        self.call(Idempotent, ResignRequest { leader }, send).await
+    }
+
+    /// Streams the current leader of an election and every later change. The stream does not fail
+    /// over if its member goes down.
+    pub async fn observe(&self, name: Bytes) -> Result<Streaming<LeaderResponse>, ClientError> {
+        let mut stub = ElectionClient::new(self.any_connection().await?);
+        let request = self.request(LeaderRequest { name });
+        Ok(stub.observe(request).await?.into_inner())
+    }
+}
+
+/// Defines one method for each row `Policy name(Request) -> Response;`, which calls the stub's
+/// method of the same name. If the row lists the request's fields, the method takes them as its
+/// parameters. Otherwise it takes the whole request.
+macro_rules! calls {
+    ($stub:ident: $($(#[$doc:meta])* $policy:ident $name:ident $request:tt -> $response:ty;)*) => {
+        impl Client {
+            $(calls!(@method $(#[$doc])* $stub $policy $name $request $response);)*
+        }
+    };
+    (@method $(#[$doc:meta])* $stub:ident $policy:ident $name:ident
+        ($request:ident { $($field:ident: $type:ty),* }) $response:ty) => {
+        $(#[$doc])*
+        pub async fn $name(&self, $($field: $type),*) -> Result<$response, ClientError> {
+            let send = |channel, request| async move { $stub::new(channel).$name(request).await };
+            self.call($policy, $request { $($field),* }, send).await
+        }
+    };
+    (@method $(#[$doc:meta])* $stub:ident $policy:ident $name:ident
+        ($request:ident) $response:ty) => {
+        $(#[$doc])*
+        pub async fn $name(&self, request: $request) -> Result<$response, ClientError> {
+            let send = |channel, request| async move { $stub::new(channel).$name(request).await };
+            self.call($policy, request, send).await
+        }
+    };
+}
+
+calls! { LeaseClient:
+    /// Grants a lease.
+    AtMostOnce lease_grant(LeaseGrantRequest) -> LeaseGrantResponse;
+    /// Revokes a lease.
+    AtMostOnce lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
+    /// Returns the remaining TTL of a lease.
+    Idempotent lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse;
+    /// Lists all leases.
+    Idempotent lease_leases(LeaseLeasesRequest {}) -> LeaseLeasesResponse;
+}
+
+calls! { ClusterClient:
+    /// Lists the members of the cluster.
+    Idempotent member_list(MemberListRequest { linearizable: bool }) -> MemberListResponse;
+    /// Adds a voter or a learner with the given peer URLs.
+    AtMostOnce member_add(MemberAddRequest { peer_urls: Vec<String>, is_learner: bool })
+        -> MemberAddResponse;
+    /// Permanently removes a member.
+    AtMostOnce member_remove(MemberRemoveRequest { id: u64 }) -> MemberRemoveResponse;
+    /// Replaces a member's peer URLs.
+    AtMostOnce member_update(MemberUpdateRequest { id: u64, peer_urls: Vec<String> })
+        -> MemberUpdateResponse;
+    /// Promotes a learner to a voter.
+    AtMostOnce member_promote(MemberPromoteRequest { id: u64 }) -> MemberPromoteResponse;
+}
+
+calls! { MaintenanceClient:
+    /// Returns the status of the member at the current endpoint.
+    Idempotent status(StatusRequest {}) -> StatusResponse;
+    /// Returns the hash of the key history up to `revision`. Zero means the current revision.
+    Idempotent hash_kv(HashKvRequest { revision: i64 }) -> HashKvResponse;
+    /// Streams a snapshot from the member at the current endpoint: the database in chunks, followed
+    /// by its digest.
+    Idempotent snapshot(SnapshotRequest {}) -> Streaming<SnapshotResponse>;
+    /// Lists, raises or clears alarms.
+    AtMostOnce alarm(AlarmRequest) -> AlarmResponse;
+    /// Defragments the member at the current endpoint, releasing unused space.
+    AtMostOnce defragment(DefragmentRequest {}) -> DefragmentResponse;
+    /// Validates, enables or cancels a downgrade of the cluster version.
+    AtMostOnce downgrade(DowngradeRequest) -> DowngradeResponse;
+    /// Transfers leadership to `target_id`. The member at the current endpoint must be the leader.
+    AtMostOnce move_leader(MoveLeaderRequest { target_id: u64 }) -> MoveLeaderResponse;
+}
+
+// A waiter's position in a lock or election queue is tied to its lease, so a retry with the same
+// lease keeps the position. These calls can therefore safely fail over to another member.
+calls! { LockClient:
+    /// Waits until `lease` holds the lock `name`. The response contains the key that owns the lock.
+    Idempotent lock(LockRequest { name: Bytes, lease: i64 }) -> LockResponse;
+    /// Releases the lock that `key` owns.
+    Idempotent unlock(UnlockRequest { key: Bytes }) -> UnlockResponse;
+}
+
+calls! { ElectionClient:
+    /// Waits until `lease` wins the election `name`. Observers see `value` as the leader's value.
+    Idempotent campaign(CampaignRequest { name: Bytes, lease: i64, value: Bytes })
+        -> CampaignResponse;
+}
+
+calls! { AuthClient:
+    /// Enables authentication. Requires a user `root` with the role `root`.
+    AtMostOnce auth_enable(AuthEnableRequest) -> AuthEnableResponse;
+    /// Disables authentication.
+    AtMostOnce auth_disable(AuthDisableRequest) -> AuthDisableResponse;
+    /// Returns whether authentication is enabled, and the auth revision.
+    Idempotent auth_status(AuthStatusRequest) -> AuthStatusResponse;
+    /// Creates a user.
+    AtMostOnce user_add(AuthUserAddRequest) -> AuthUserAddResponse;
+    /// Returns the roles of a user.
+    Idempotent user_get(AuthUserGetRequest) -> AuthUserGetResponse;
+    /// Lists the names of all users.
+    Idempotent user_list(AuthUserListRequest) -> AuthUserListResponse;
+    /// Deletes a user.
+    AtMostOnce user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
+    /// Changes a user's password.
+    AtMostOnce user_change_password(AuthUserChangePasswordRequest)
+        -> AuthUserChangePasswordResponse;
+    /// Grants a role to a user.
+    AtMostOnce user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
+    /// Revokes a role from a user.
+    AtMostOnce user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
+    /// Creates a role.
+    AtMostOnce role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
+    /// Returns the permissions of a role.
+    Idempotent role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
+    /// Lists the names of all roles.
+    Idempotent role_list(AuthRoleListRequest) -> AuthRoleListResponse;
+    /// Deletes a role.
+    AtMostOnce role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
+    /// Grants a permission to a role.
+    AtMostOnce role_grant_permission(AuthRoleGrantPermissionRequest)
+        -> AuthRoleGrantPermissionResponse;
+    /// Revokes a permission from a role.
+    AtMostOnce role_revoke_permission(AuthRoleRevokePermissionRequest)
+        -> AuthRoleRevokePermissionResponse;
+}

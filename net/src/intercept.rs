@@ -1,0 +1,79 @@
+//! A stream adapter that reports reads and flushes to an [`Interceptor`], and forwards all I/O.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Callbacks for the I/O on an [`Intercepted`] stream.
+pub trait Interceptor {
+    /// Receives the size or the error of each completed read. Returning `Pending` discards the
+    /// result, so do that only for one that the next read will repeat, such as EOF.
+    fn on_read(&mut self, context: &Context<'_>, read: Result<usize, &io::Error>) -> Poll<()>;
+
+    /// Runs after each successful flush.
+    fn on_flush(&mut self) {}
+}
+
+/// A stream with an [`Interceptor`].
+#[derive(Debug)]
+pub struct Intercepted<S, I> {
+    stream: S,
+    interceptor: I,
+}
+
+impl<S, I> Intercepted<S, I> {
+    pub(crate) fn new(stream: S, interceptor: I) -> Self {
+        Self {
+            stream,
+            interceptor,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin, I: Interceptor + Unpin> AsyncRead for Intercepted<S, I> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let result = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        let read = result.as_ref().map(|()| buffer.filled().len() - before);
+        ready!(self.interceptor.on_read(context, read));
+        Poll::Ready(result)
+    }
+}
+
+impl<S: AsyncWrite + Unpin, I: Interceptor + Unpin> AsyncWrite for Intercepted<S, I> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+        self.interceptor.on_flush();
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
