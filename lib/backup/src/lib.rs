@@ -14,6 +14,25 @@
 //!
 //! [`writer::Writer`] decides what a member writes and deletes. [`Inventory`] and [`Plan`] decide
 //! what a restore reads. All three are sans-IO; [`BackupTarget`] performs the IO.
+//!
+//! # Example
+//!
+//! Object names carry enough information to plan a restore from a listing alone:
+//!
+//! ```
+//! use quorate_backup::{Catalog, Moment, Recipe, RestorePoint, segment_path, snapshot_path};
+//!
+//! let timeline = "00000000000000c1/first";
+//! let snapshot = snapshot_path(timeline, 10, 5, Moment(1_000)); // Raft index 10, revision 5.
+//! let early = segment_path(timeline, 11, 20, 15, Moment(2_000)); // Up to revision 15.
+//! let late = segment_path(timeline, 21, 30, 25, Moment(3_000));
+//! let catalog = Catalog::new([&snapshot, &early, &late].map(|path| (path.clone(), 100)));
+//!
+//! let recipe = Recipe::find(catalog.cluster(0xc1).unwrap(), RestorePoint::Revision(20))?;
+//! assert_eq!(recipe.image.path, snapshot);
+//! assert!(recipe.segments.iter().map(|object| &object.path).eq([&early, &late]));
+//! # Ok::<(), quorate_backup::NoRecipe>(())
+//! ```
 #![forbid(unsafe_code)]
 
 mod catalog;

@@ -8,6 +8,24 @@
 //! ```
 //!
 //! This crate is pure: it never reads files or environment variables, prints, or exits the process.
+//!
+//! # Example
+//!
+//! ```
+//! use quorate_etcd_cli::cobra::{CliSpec, Command, Flag, Kind, Parsed};
+//!
+//! static CLI: CliSpec<()> = CliSpec {
+//!     root: Command::new("wait", " [flags]", "Waits", ()),
+//!     global: &[Flag::new("timeout", Kind::Duration, "5s", "time to wait")],
+//!     takes_beginnings: false,
+//! };
+//!
+//! let Parsed::Run((), arguments) = CLI.parse(&["--timeout=1m30s".into()]) else { panic!() };
+//! assert_eq!(arguments.duration("timeout").as_secs(), 90);
+//!
+//! let Parsed::Misused { message, .. } = CLI.parse(&["--force".into()]) else { panic!() };
+//! assert_eq!(message, "unknown flag: --force");
+//! ```
 #![forbid(unsafe_code)]
 
 pub mod cobra;

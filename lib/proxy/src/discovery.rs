@@ -20,18 +20,11 @@ pub(super) const ENDPOINTS: Flag = Flag::new(
     "127.0.0.1:2379",
     "comma separated etcd cluster endpoints",
 );
-pub(super) const SERVICE_NAME: Flag = Flag::new(
+pub(super) const SERVICE_NAME: Flag = Flag::text(
     "discovery-srv-name",
-    Kind::Text,
-    "",
     "service name to query when using DNS discovery",
 );
-pub(super) const INSECURE: Flag = Flag::new(
-    "insecure-discovery",
-    Kind::Bool,
-    "false",
-    "accept insecure SRV records",
-);
+pub(super) const INSECURE: Flag = Flag::switch("insecure-discovery", "accept insecure SRV records");
 
 /// The timeout for the test connection to a discovered endpoint.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -24,10 +24,8 @@ use tracing::{info, warn};
 use super::{discovery, listener};
 
 pub(super) const FLAGS: &[Flag] = &[
-    Flag::new(
+    Flag::text(
         "discovery-srv",
-        Kind::Text,
-        "",
         "DNS domain used to bootstrap initial cluster",
     ),
     discovery::SERVICE_NAME,
@@ -45,10 +43,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "1m0s",
         "duration of delay before retrying failed endpoints",
     ),
-    Flag::new(
+    Flag::text(
         "trusted-ca-file",
-        Kind::Text,
-        "",
         "path to the client server TLS CA file for verifying the discovered endpoints when discovery-srv is provided.",
     ),
 ];
@@ -78,10 +74,7 @@ struct BackendPool {
 /// Runs the gateway until the process is terminated.
 pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     log::to_stderr(LogLevel::Info, arguments)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| error.to_string())?;
+    let runtime = crate::runtime()?;
     let listen = values.text("listen-addr");
     let found = runtime.block_on(discovery::endpoints(values))?;
     let endpoints: Vec<_> = found.iter().map(|endpoint| address(endpoint)).collect();

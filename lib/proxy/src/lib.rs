@@ -8,6 +8,22 @@
 //!   clients ─► gateway    (forwards TCP connections to any reachable member) ─► members
 //!   clients ─► grpc-proxy (forwards RPCs; coalesces watches and keep-alives) ─► members
 //! ```
+//!
+//! # Example
+//!
+//! The `quorate` binary offers its command line to [`run`] first, and starts a member if it does
+//! not name a proxy:
+//!
+//! ```
+//! use std::process::ExitCode;
+//!
+//! let run = |line: &str| {
+//!     let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+//!     quorate_proxy::run(&arguments)
+//! };
+//! assert_eq!(run("quorate gateway start --help"), Some(ExitCode::SUCCESS));
+//! assert_eq!(run("quorate --name m1"), None);
+//! ```
 #![forbid(unsafe_code)]
 
 mod discovery;
@@ -84,4 +100,8 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             }
         },
     })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    tokio::runtime::Runtime::new().map_err(|error| error.to_string())
 }

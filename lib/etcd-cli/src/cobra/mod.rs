@@ -71,6 +71,16 @@ impl Flag {
         }
     }
 
+    /// Defines a string flag that is empty by default.
+    pub const fn text(name: &'static str, usage: &'static str) -> Self {
+        Self::new(name, Kind::Text, "", usage)
+    }
+
+    /// Defines a boolean flag that is false by default.
+    pub const fn switch(name: &'static str, usage: &'static str) -> Self {
+        Self::new(name, Kind::Bool, "false", usage)
+    }
+
     /// Adds a one-letter shorthand, such as `-w`.
     pub const fn short(mut self, letter: char) -> Self {
         self.short = Some(letter);

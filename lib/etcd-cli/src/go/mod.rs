@@ -40,3 +40,12 @@ impl From<GoParseError> for String {
         error.message
     }
 }
+
+/// Formats an I/O error as Go does: starting in lower case, and without the `(os error N)` suffix.
+pub fn os_error(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    let text = text.split(" (os error").next().unwrap_or_default();
+    let mut letters = text.chars();
+    let first = letters.next().map(|first| first.to_ascii_lowercase());
+    first.into_iter().chain(letters).collect()
+}

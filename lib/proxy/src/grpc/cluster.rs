@@ -49,15 +49,13 @@ impl ProxyRegistry {
         if self.own_address.is_empty() {
             return None;
         }
-        let mut members = Vec::new();
-        if !self.prefix.is_empty() {
-            match self.registered().await {
-                Ok(registered) => members = registered,
-                Err(error) => {
-                    return Some(Err(Status::new(error.code(), error.to_string())));
-                }
-            }
-        }
+        let mut members = match self.prefix.as_str() {
+            "" => Vec::new(),
+            _ => match self.registered().await {
+                Ok(registered) => registered,
+                Err(error) => return Some(Err(Status::new(error.code(), error.to_string()))),
+            },
+        };
         if members.is_empty() {
             members.push(member(&self.name, &self.own_address));
         }

@@ -11,34 +11,21 @@ pub(crate) const FLAGS: &[Flag] = &[
         "127.0.0.1:23790",
         "advertise address to register (must be reachable by client)",
     ),
-    Flag::new(
-        "auto-tls",
-        Kind::Bool,
-        "false",
-        "proxy TLS using generated certificates",
-    ),
-    Flag::new(
+    Flag::switch("auto-tls", "proxy TLS using generated certificates"),
+    Flag::text(
         "cacert",
-        Kind::Text,
-        "",
         "verify certificates of TLS-enabled secure etcd servers using this CA bundle",
     ),
-    Flag::new(
+    Flag::text(
         "cert",
-        Kind::Text,
-        "",
         "identify secure connections with etcd servers using this TLS certificate file",
     ),
-    Flag::new(
+    Flag::text(
         "cert-file",
-        Kind::Text,
-        "",
         "identify secure connections to the proxy using this TLS certificate file",
     ),
-    Flag::new(
+    Flag::text(
         "client-crl-file",
-        Kind::Text,
-        "",
         "proxy client certificate revocation list file.",
     ),
     Flag::new(
@@ -47,12 +34,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "default.proxy",
         "Data directory for persistent data",
     ),
-    Flag::new(
-        "debug",
-        Kind::Bool,
-        "false",
-        "Enable debug-level logging for grpc-proxy.",
-    ),
+    Flag::switch("debug", "Enable debug-level logging for grpc-proxy."),
     Flag::new(
         "dial-keepalive-time",
         Kind::Duration,
@@ -65,17 +47,13 @@ pub(crate) const FLAGS: &[Flag] = &[
         "20s",
         "keepalive timeout for client(grpc-proxy) connections (default 20s).",
     ),
-    Flag::new(
+    Flag::text(
         "discovery-srv",
-        Kind::Text,
-        "",
         "domain name to query for SRV records describing cluster endpoints",
     ),
     discovery::SERVICE_NAME,
-    Flag::new(
+    Flag::switch(
         "enable-pprof",
-        Kind::Bool,
-        "false",
         "Enable runtime profiling data via HTTP server. Address is at client URL + \"/debug/pprof/\"",
     ),
     discovery::ENDPOINTS,
@@ -85,22 +63,16 @@ pub(crate) const FLAGS: &[Flag] = &[
         "0s",
         "etcd endpoints auto sync interval (disabled by default)",
     ),
-    Flag::new(
+    Flag::switch(
         "experimental-enable-grpc-logging",
-        Kind::Bool,
-        "false",
         "logging all grpc requests and responses",
     ),
-    Flag::new(
+    Flag::text(
         "experimental-leasing-prefix",
-        Kind::Text,
-        "",
         "leasing metadata prefix for disconnected linearized reads.",
     ),
-    Flag::new(
+    Flag::switch(
         "experimental-serializable-ordering",
-        Kind::Bool,
-        "false",
         "Ensure serializable reads have monotonically increasing store revisions across endpoints.",
     ),
     Flag::new(
@@ -122,23 +94,17 @@ pub(crate) const FLAGS: &[Flag] = &[
         "Additional duration of wait before closing a non-responsive connection (0 to disable).",
     ),
     discovery::INSECURE,
-    Flag::new(
+    Flag::switch(
         "insecure-skip-tls-verify",
-        Kind::Bool,
-        "false",
         "skip authentication of etcd server TLS certificates (CAUTION: this option should be enabled only for testing \
          purposes)",
     ),
-    Flag::new(
+    Flag::text(
         "key",
-        Kind::Text,
-        "",
         "identify secure connections with etcd servers using this TLS key file",
     ),
-    Flag::new(
+    Flag::text(
         "key-file",
-        Kind::Text,
-        "",
         "identify secure connections to the proxy using this TLS key file",
     ),
     Flag::new(
@@ -171,28 +137,20 @@ pub(crate) const FLAGS: &[Flag] = &[
         "1572864",
         "message send limits in bytes (default value is 1.5 MiB)",
     ),
-    Flag::new(
+    Flag::text(
         "metrics-addr",
-        Kind::Text,
-        "",
         "listen for endpoint /metrics requests on an additional interface",
     ),
-    Flag::new(
+    Flag::text(
         "namespace",
-        Kind::Text,
-        "",
         "string to prefix to all keys for namespacing requests",
     ),
-    Flag::new(
+    Flag::switch(
         "permit-without-stream",
-        Kind::Bool,
-        "false",
         "Enable client(grpc-proxy) to send keepalive pings even with no active RPCs.",
     ),
-    Flag::new(
+    Flag::text(
         "resolver-prefix",
-        Kind::Text,
-        "",
         "prefix to use for registering proxy (must be shared with other grpc-proxy members)",
     ),
     Flag::new(
@@ -207,10 +165,8 @@ pub(crate) const FLAGS: &[Flag] = &[
         "1",
         "The validity period of the proxy certificates, unit is year",
     ),
-    Flag::new(
+    Flag::text(
         "tls-max-version",
-        Kind::Text,
-        "",
         "Maximum TLS version supported by grpc proxy. Possible values: TLS1.2, TLS1.3 (empty defers to Go).",
     ),
     Flag::new(
@@ -219,10 +175,8 @@ pub(crate) const FLAGS: &[Flag] = &[
         "TLS1.2",
         "Minimum TLS version supported by grpc proxy. Possible values: TLS1.2, TLS1.3.",
     ),
-    Flag::new(
+    Flag::text(
         "trusted-ca-file",
-        Kind::Text,
-        "",
         "verify certificates of TLS-enabled secure proxy using this CA bundle",
     ),
 ];

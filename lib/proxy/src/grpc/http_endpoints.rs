@@ -87,10 +87,8 @@ impl HttpEndpoints {
             key: HEALTH_CHECK_KEY.into(),
             ..pb::RangeRequest::default()
         };
-        let read = self.upstream.call(true, |channel| {
-            let (mut kv, range) = (self.upstream.kv(channel), range.clone());
-            async move { kv.range(range).await }
-        });
+        let caller = Caller::default();
+        let read = self.upstream.range(&caller, &range);
         let read = tokio::time::timeout(HEALTH_READ_TIMEOUT, read).await;
         match read.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
             Ok(_) => Ok(()),

@@ -222,12 +222,8 @@ impl Hub {
             limit: 1,
             ..pb::RangeRequest::default()
         };
-        let result = self.upstream.call(true, |channel| {
-            let mut kv = self.upstream.kv(channel);
-            let range = topic.caller.request(range.clone());
-            async move { kv.range(range).await }
-        });
-        Ok(result.await?.into_inner().header.unwrap_or_default())
+        let response = self.upstream.range(&topic.caller, &range).await?;
+        Ok(response.into_inner().header.unwrap_or_default())
     }
 
     fn join(&self, interest: BroadcastGuard, next: i64) -> Result<Subscription, BroadcastGuard> {
@@ -361,7 +357,7 @@ impl Hub {
                 }
                 Some(last_update) => last_update,
             };
-            self.close(&topic, &broadcast, Some(last_update));
+            self.close(&topic, &broadcast, last_update);
             return;
         }
     }
@@ -463,23 +459,21 @@ impl Hub {
     }
 
     /// Closes a broadcast, sending `update` to its subscribers as the final message.
-    fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: Option<WatchUpdate>) {
+    fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: WatchUpdate) {
         let mut broadcasts = self.lock();
         broadcasts.remove(topic);
         let mut state = broadcast.lock();
         state.is_closed = true;
-        if let Some(update) = &update {
-            self.publish(&mut state, update);
-        }
+        self.publish(&mut state, &update);
         self.update_subscribers(&mut state, Vec::clear);
         drop(state);
         // Report the failure to watchers that are still waiting for the upstream watch to be
         // created.
         let error = match update {
-            Some(WatchUpdate::Canceled(response)) => {
+            WatchUpdate::Canceled(response) => {
                 SubscribeError::Rejected(Box::new((*response).clone()))
             }
-            Some(WatchUpdate::Failed(status)) => SubscribeError::Failed(status),
+            WatchUpdate::Failed(status) => SubscribeError::Failed(status),
             _ => return,
         };
         let is_new = broadcast.opened.borrow().is_none();

@@ -14,7 +14,7 @@ use super::cache::Cache;
 use super::metrics::Metrics;
 use super::monotonic_reads::MonotonicReads;
 use super::namespace::Namespace;
-use super::upstream::{Caller, Upstream};
+use super::upstream::{Caller, Reply, Upstream};
 
 /// The proxy's implementation of etcd's KV service.
 #[derive(Clone, Debug)]
@@ -75,19 +75,9 @@ fn collect_write_ranges(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) 
     }
 }
 
-/// Returns whether `txn` has no writes, which makes it safe to retry.
-fn is_read_only(txn: &pb::TxnRequest) -> bool {
-    let mut ranges = Vec::new();
-    collect_write_ranges(txn, &mut ranges);
-    ranges.is_empty()
-}
-
 #[tonic::async_trait]
 impl Kv for KvProxy {
-    async fn range(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let mut range = request.into_inner();
         self.check_key(&range.key)?;
@@ -101,12 +91,7 @@ impl Kv for KvProxy {
             }
             self.metrics.cache_misses.increment();
         }
-        let send = || {
-            self.upstream.call(true, |channel| {
-                let (mut kv, range) = (self.upstream.kv(channel), caller.request(range.clone()));
-                async move { kv.range(range).await }
-            })
-        };
+        let send = || self.upstream.range(&caller, &range);
         let mut response = match &self.order {
             Some(order) => order.read(|range| range.header.as_ref(), send).await?,
             None => send().await?,
@@ -121,18 +106,12 @@ impl Kv for KvProxy {
 
     type RangeStreamStream = Empty<Result<pb::RangeStreamResponse, Status>>;
 
-    async fn range_stream(
-        &self,
-        _: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, _: Request<pb::RangeRequest>) -> Reply<Self::RangeStreamStream> {
         let message = "RangeStream is not supported by the gRPC proxy";
         Err(Status::unimplemented(message))
     }
 
-    async fn put(
-        &self,
-        request: Request<pb::PutRequest>,
-    ) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(&self, request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let mut put = request.into_inner();
         self.check_key(&put.key)?;
@@ -150,7 +129,7 @@ impl Kv for KvProxy {
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    ) -> Reply<pb::DeleteRangeResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let mut delete = request.into_inner();
         self.check_key(&delete.key)?;
@@ -167,17 +146,15 @@ impl Kv for KvProxy {
         Ok(response)
     }
 
-    async fn txn(
-        &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let mut txn = request.into_inner();
         self.namespace.prefix_txn(&mut txn);
         let mut ranges = Vec::new();
         collect_write_ranges(&txn, &mut ranges);
+        // A transaction without writes is safe to retry.
+        let read_only = ranges.is_empty();
         let _invalidation = self.invalidate_on_drop(ranges);
-        let read_only = is_read_only(&txn);
         let send = || {
             self.upstream.call(read_only, |channel| {
                 let (mut kv, txn) = (self.upstream.kv(channel), caller.request(txn.clone()));
@@ -197,7 +174,7 @@ impl Kv for KvProxy {
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
+    ) -> Reply<pb::CompactionResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let compaction = request.into_inner();
         let pending = self.upstream.call(false, |channel| {

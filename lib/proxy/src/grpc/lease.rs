@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::namespace::Namespace;
-use super::upstream::{Caller, Upstream};
+use super::upstream::{Caller, Reply, Upstream};
 
 /// The maximum number of concurrent renewals per client stream. Responses are sent in request
 /// order.
@@ -29,6 +29,9 @@ const IN_FLIGHT_MAX: usize = 64;
 const QUEUE_MAX: usize = 256;
 /// The idle time after which an upstream keep-alive stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The error message for renewals whose upstream stream ended without a status.
+const STREAM_CLOSED: &str = "the upstream lease keep-alive stream was closed";
 
 type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
 
@@ -73,11 +76,7 @@ impl KeepAliveCoalescer {
                 Err(mpsc::error::SendError(returned)) => renewal = returned,
             }
         }
-        let lost = |_| {
-            Err(Status::unavailable(
-                "the upstream lease keep-alive stream was closed",
-            ))
-        };
+        let lost = |_| Err(Status::unavailable(STREAM_CLOSED));
         reply_rx.await.unwrap_or_else(lost)
     }
 
@@ -146,10 +145,7 @@ async fn exchange(
                         let _ = waiter.send(Ok(reply));
                     }
                 }
-                Ok(None) => {
-                    let reason = "the upstream lease keep-alive stream was closed";
-                    return Status::unavailable(reason);
-                }
+                Ok(None) => return Status::unavailable(STREAM_CLOSED),
                 Err(status) => return status,
             },
             next = queue.recv() => {
@@ -159,7 +155,7 @@ async fn exchange(
                 let waiters = waiting.entry(id).or_default();
                 waiters.push(reply);
                 if waiters.len() == 1 && requests.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
-                    return Status::unavailable("the upstream lease keep-alive stream was closed");
+                    return Status::unavailable(STREAM_CLOSED);
                 }
             }
             () = tokio::time::sleep(IDLE_TIMEOUT) => {
@@ -174,7 +170,7 @@ impl Lease for LeaseProxy {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+    ) -> Reply<pb::LeaseGrantResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
         let pending = self.upstream.call(false, |channel| {
@@ -188,7 +184,7 @@ impl Lease for LeaseProxy {
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+    ) -> Reply<pb::LeaseRevokeResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
         let pending = self.upstream.call(false, |channel| {
@@ -204,7 +200,7 @@ impl Lease for LeaseProxy {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> Reply<Self::LeaseKeepAliveStream> {
         let caller = Caller::from_metadata(request.metadata());
         let renewals = self.renewals.clone();
         let responses = request.into_inner().map(move |renewal| {
@@ -217,7 +213,7 @@ impl Lease for LeaseProxy {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+    ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
         let pending = self.upstream.call(true, |channel| {
@@ -233,7 +229,7 @@ impl Lease for LeaseProxy {
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+    ) -> Reply<pb::LeaseLeasesResponse> {
         let caller = Caller::from_metadata(request.metadata());
         let pending = self.upstream.call(true, |channel| {
             let request = caller.request(pb::LeaseLeasesRequest {});

@@ -1,6 +1,5 @@
 //! The proxy's own Prometheus metrics, served at `/proxy/metrics` under etcd's names.
 
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::cache::Cache;
@@ -44,45 +43,26 @@ impl Metrics {
     pub(super) fn render(&self, cache: &Cache) -> String {
         let mut text = String::new();
         let mut write = |name: &str, kind: &str, help: &str, value: u64| {
-            let name = format!("etcd_grpc_proxy_{name}");
-            let lines = format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
-            text.write_str(&lines)
-                .expect("writing to a String cannot fail");
+            text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
         };
-        let hits = self.cache_hits.value();
-        let misses = self.cache_misses.value();
-        write(
-            "cache_hits_total",
-            "gauge",
-            "Total number of cache hits",
-            hits,
-        );
-        let keys = cache.len() as u64;
+        let name = "etcd_grpc_proxy_cache_hits_total";
+        let help = "Total number of cache hits";
+        write(name, "gauge", help, self.cache_hits.value());
+        let name = "etcd_grpc_proxy_cache_keys_total";
         let help = "Total number of keys/ranges cached";
-        write("cache_keys_total", "gauge", help, keys);
-        write(
-            "cache_misses_total",
-            "gauge",
-            "Total number of cache misses",
-            misses,
-        );
+        write(name, "gauge", help, cache.len() as u64);
+        let name = "etcd_grpc_proxy_cache_misses_total";
+        let help = "Total number of cache misses";
+        write(name, "gauge", help, self.cache_misses.value());
+        let name = "etcd_grpc_proxy_events_coalescing_total";
         let help = "Total number of events coalescing";
-        write(
-            "events_coalescing_total",
-            "counter",
-            help,
-            self.events_coalesced.value(),
-        );
+        write(name, "counter", help, self.events_coalesced.value());
+        let name = "etcd_grpc_proxy_watchers_coalescing_total";
         let help = "Total number of current watchers coalescing";
-        write(
-            "watchers_coalescing_total",
-            "gauge",
-            help,
-            self.watchers_coalesced.value(),
-        );
+        write(name, "gauge", help, self.watchers_coalesced.value());
         let name = "quorate_log_dropped_lines_total";
         let help = "Log lines dropped because an output was stalled or failing.";
-        let value = quorate_daemon::log::dropped_lines();
-        text + &format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n")
+        write(name, "counter", help, quorate_daemon::log::dropped_lines());
+        text
     }
 }

@@ -81,10 +81,7 @@ pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String
         LogLevel::Info
     };
     log::to_stderr(level, arguments)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| error.to_string())?;
+    let runtime = crate::runtime()?;
     runtime.block_on(serve(values, arguments))
 }
 
@@ -119,13 +116,8 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
         let tls = tls.clone().filter(|_| !is_plain);
         info!("gRPC proxy server metrics URL serving");
         let limit = ConnectionLimit::new("metrics", metrics_max);
-        tokio::spawn(router::serve(
-            Arc::clone(&services),
-            listener,
-            limit,
-            tls,
-            false,
-        ));
+        let services = Arc::clone(&services);
+        tokio::spawn(router::serve(services, listener, limit, tls, false));
     }
     if !services.members.prefix.is_empty() {
         let ttl = values.int("resolver-ttl");

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Response, Status};
 use tracing::{info, warn};
 
-use super::upstream::Upstream;
+use super::upstream::{Caller, Upstream};
 
 /// The number of times to cycle through the members before a read fails because all of them are
 /// stale.
@@ -44,11 +44,7 @@ impl MonotonicReads {
             ..pb::RangeRequest::default()
         };
         loop {
-            let pending = self.upstream.call(true, |channel| {
-                let (mut kv, range) = (self.upstream.kv(channel), range.clone());
-                async move { kv.range(range).await }
-            });
-            match pending.await {
+            match self.upstream.range(&Caller::default(), &range).await {
                 Ok(response) => {
                     let revision = revision(response.get_ref().header.as_ref());
                     self.revision.fetch_max(revision, Ordering::Relaxed);

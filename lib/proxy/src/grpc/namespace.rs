@@ -22,16 +22,10 @@ pub(super) struct Namespace {
 
 impl Namespace {
     pub(super) fn new(prefix: &str) -> Self {
-        let mut end = prefix.as_bytes().to_vec();
-        while end.last() == Some(&u8::MAX) {
-            end.pop();
-        }
-        let end = match end.last_mut() {
-            Some(last) => {
-                *last += 1;
-                Bytes::from(end)
-            }
-            None => Bytes::from_static(OPEN_RANGE_END),
+        // UTF-8 never contains the byte 0xff, so the increment cannot overflow.
+        let end = match prefix.as_bytes() {
+            [] => Bytes::from_static(OPEN_RANGE_END),
+            [start @ .., last] => [start, &[last + 1]].concat().into(),
         };
         Self {
             prefix: Bytes::copy_from_slice(prefix.as_bytes()),
@@ -162,13 +156,9 @@ mod tests {
 
     #[test]
     fn range_end_is_the_successor_of_the_prefix() {
-        let end = |prefix: &[u8]| {
-            let text = String::from_utf8_lossy(prefix).into_owned();
-            Namespace::new(&text).end
-        };
-        assert_eq!(end(b"a"), "b");
-        assert_eq!(end(b"a/"), "a0");
-        assert_eq!(end(b""), "\0");
+        for (prefix, end) in [("a", "b"), ("a/", "a0"), ("", "\0")] {
+            assert_eq!(Namespace::new(prefix).end, end);
+        }
     }
 
     #[test]

@@ -193,10 +193,8 @@ impl ProxyServices {
                 return Status::unimplemented(format!("unknown service {name}")).into_http();
             }
         };
-        match result {
-            Ok(response) => response,
-            Err(never) => match never {},
-        }
+        let Ok(response) = result;
+        response
     }
 }
 

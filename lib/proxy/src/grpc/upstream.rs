@@ -25,6 +25,9 @@ const FORWARDED_METADATA: [&str; 4] = ["token", "authorization", "hasleader", "c
 /// The timeout for refreshing the endpoints from the member list.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The result of a unary RPC, or of opening a streaming one.
+pub(super) type Reply<T> = Result<Response<T>, Status>;
+
 /// A client for the members behind the proxy, with failover. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
@@ -128,15 +131,24 @@ impl Upstream {
             .max_encoding_message_size(self.send_bytes_max)
     }
 
+    /// Reads a range on behalf of `caller`, with failover.
+    pub(super) async fn range(
+        &self,
+        caller: &Caller,
+        range: &pb::RangeRequest,
+    ) -> Reply<pb::RangeResponse> {
+        let pending = self.call(true, |channel| {
+            let (mut kv, range) = (self.kv(channel), caller.request(range.clone()));
+            async move { kv.range(range).await }
+        });
+        pending.await
+    }
+
     /// Runs `send` on the current connection. If the member is unavailable and `read_only` is set,
     /// retries on the other members.
-    pub(super) async fn call<T, F>(
-        &self,
-        read_only: bool,
-        send: impl Fn(Channel) -> F,
-    ) -> Result<Response<T>, Status>
+    pub(super) async fn call<T, F>(&self, read_only: bool, send: impl Fn(Channel) -> F) -> Reply<T>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Reply<T>>,
     {
         let client = self.client();
         let mut attempts = client.endpoints().len();

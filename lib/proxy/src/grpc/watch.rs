@@ -236,12 +236,8 @@ impl Watcher {
             let Some(update) = subscription.next().await else {
                 drop(subscription);
                 subscription = loop {
-                    match self
-                        .proxy
-                        .hub
-                        .subscribe(&self.topic, self.next_revision)
-                        .await
-                    {
+                    let hub = &self.proxy.hub;
+                    match hub.subscribe(&self.topic, self.next_revision).await {
                         Ok(subscription) => break subscription,
                         Err(SubscribeError::Failed(status)) if is_retryable(&status) => {
                             tokio::time::sleep(RECONNECT_DELAY).await;
