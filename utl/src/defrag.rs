@@ -1,16 +1,14 @@
 //! `defrag`: rewrites a data directory's checkpoint without its free pages.
 
 use quorate_core::offline;
-use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
+use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::size;
 
 use crate::failure::Failure;
 use crate::{files, log};
 
-pub(crate) const FLAGS: &[Flag] = &[Flag::new(
+pub(crate) const FLAGS: &[Flag] = &[Flag::text(
     "data-dir",
-    Kind::Text,
-    "",
     "Required. Defragments a data directory not in use by etcd.",
 )
 .required()];
@@ -31,18 +29,13 @@ fn defragment(directory: &str, arguments: &Arguments) -> Result<(), Failure> {
     let path = log::json_string(files::database_path(directory));
     log::line("info", "defragmenting", &[("path", path.clone())]);
     let sizes = offline::defragment(&mut disk).map_err(Failure::general)?;
-    log::line(
-        "info",
-        "finished defragmenting directory",
-        &[
-            ("path", path),
-            (
-                "current-db-size-bytes-diff",
-                (i128::from(sizes.after) - i128::from(sizes.before)).to_string(),
-            ),
-            ("current-db-size-bytes", sizes.after.to_string()),
-            ("current-db-size", log::json_string(size(sizes.after))),
-        ],
-    );
+    let growth = i128::from(sizes.after) - i128::from(sizes.before);
+    let fields = [
+        ("path", path),
+        ("current-db-size-bytes-diff", growth.to_string()),
+        ("current-db-size-bytes", sizes.after.to_string()),
+        ("current-db-size", log::json_string(size(sizes.after))),
+    ];
+    log::line("info", "finished defragmenting directory", &fields);
     Ok(())
 }

@@ -38,10 +38,7 @@ impl Destination {
             given => given.to_owned(),
         };
         let given_wal = arguments.text("wal-dir");
-        let options = wal::Options {
-            segment_bytes: SEGMENT_BYTES,
-            ..files::wal_options(given_wal)?
-        };
+        let options = for_new_wal(files::wal_options(given_wal)?);
         let data = files::resolve(&given_data)?;
         let (snap, wal) = (data.join(DIRECTORY), data.join(&options.directory));
         if !is_vacant(&data, &[&snap, &wal]) {
@@ -91,6 +88,14 @@ impl Destination {
         for directory in &self.missing {
             let _ = std::fs::remove_dir(directory);
         }
+    }
+}
+
+/// Adapts `options` for the WAL of a restored or recovered member.
+pub(crate) fn for_new_wal(options: wal::Options) -> wal::Options {
+    wal::Options {
+        segment_bytes: SEGMENT_BYTES,
+        ..options
     }
 }
 

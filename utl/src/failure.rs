@@ -33,4 +33,9 @@ impl Failure {
     pub(crate) fn arguments(message: impl std::fmt::Display) -> Self {
         Self::new(Exit::BadArguments, message)
     }
+
+    pub(crate) fn unsupported_format(name: &str) -> Self {
+        let message = format!("{name} not supported as output format");
+        Self::new(Exit::BadFeature, message)
+    }
 }

@@ -11,6 +11,7 @@ use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::{DiskError, DiskErrorKind};
 use quorate_core::wal;
 use quorate_etcd_cli::cobra::Arguments;
+use quorate_etcd_cli::go::os_error;
 use quorate_server::disk::{Mapped, MmapDisk};
 
 use crate::failure::Failure;
@@ -23,24 +24,10 @@ pub(crate) fn timeout(arguments: &Arguments) -> Option<Duration> {
     Some(arguments.duration("timeout")).filter(|timeout| !timeout.is_zero())
 }
 
-/// Formats an I/O error as Go does: starting in lower case, and without the `(os error N)` suffix.
-pub(crate) fn go_error_text(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let mut letters = text.chars();
-    let first = letters.next().map(|first| first.to_ascii_lowercase());
-    first.into_iter().chain(letters).collect()
-}
-
 /// Checks that `path` exists, and otherwise fails with the message of Go's `os.Stat`.
 pub(crate) fn stat(path: &str) -> Result<(), Failure> {
-    match std::fs::metadata(path) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(Failure::general(format!(
-            "stat {path}: {}",
-            go_error_text(&error)
-        ))),
-    }
+    let failed = |error| Failure::general(format!("stat {path}: {}", os_error(&error)));
+    std::fs::metadata(path).map(drop).map_err(failed)
 }
 
 /// Waits for a shared lock on a database file, and returns its memory-mapped contents.
@@ -53,8 +40,7 @@ pub(crate) fn map_database(
     path: &str,
     timeout: Option<Duration>,
 ) -> Result<(File, Mapped), Failure> {
-    let failed =
-        |error: io::Error| Failure::general(format!("open {path}: {}", go_error_text(&error)));
+    let failed = |error: io::Error| Failure::general(format!("open {path}: {}", os_error(&error)));
     let file = File::open(path).map_err(failed)?;
     poll_until(timeout, || match file.try_lock_shared() {
         Ok(()) => Some(Ok(())),

@@ -25,26 +25,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = format?;
     let database = files::read_database(file, files::timeout(arguments))?;
     let hash = hash_database(database, Revision(arguments.int("rev")))?;
-    let cell = |column, field, json, value: i64| Cell {
-        column,
-        field,
-        json,
-        display: value.to_string(),
-        value: value.to_string(),
-    };
+    let (revision, compacted) = (hash.hash_revision.0, hash.compact_revision.0);
     format.print(&[
-        cell("HASH", "Hash", "hash", i64::from(hash.hash)),
-        cell(
-            "HASH REVISION",
-            "Hash revision",
-            "hashRevision",
-            hash.hash_revision.0,
-        ),
-        cell(
-            "COMPACT REVISION",
-            "Compact revision",
-            "compactRevision",
-            hash.compact_revision.0,
+        Cell::new(["HASH", "Hash", "hash"], hash.hash),
+        Cell::new(["HASH REVISION", "Hash revision", "hashRevision"], revision),
+        Cell::new(
+            ["COMPACT REVISION", "Compact revision", "compactRevision"],
+            compacted,
         ),
     ]);
     Ok(())
@@ -52,13 +39,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Returns the KV hash of a database file at `revision`, where 0 means the latest revision.
 pub(crate) fn hash_database(database: Bytes, revision: Revision) -> Result<HashKv, Failure> {
-    let loaded = checkpoint::load(database).map_err(|error| integrity_error(&error))?;
+    let loaded = checkpoint::load(database).map_err(integrity_error)?;
     let (scheduled, finished) = (
         loaded.contents.scheduled_compact,
         loaded.contents.finished_compact,
     );
-    let (mut store, _) = Store::restore(loaded.rows, scheduled, finished)
-        .map_err(|error| integrity_error(&error))?;
+    let (mut store, _) =
+        Store::restore(loaded.rows, scheduled, finished).map_err(integrity_error)?;
     while store.is_compacting() {
         store.compact_step(usize::MAX);
     }

@@ -12,15 +12,15 @@ pub(crate) fn line(level: &str, message: &str, fields: &[(&str, String)]) {
     let directory = parts.next().unwrap_or_default();
     let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ");
     let line = caller.line();
-    let mut json_string = format!("{now}\t{level}\t{directory}/{file}:{line}\t{message}");
+    let mut text = format!("{now}\t{level}\t{directory}/{file}:{line}\t{message}");
     if !fields.is_empty() {
         let fields: Vec<String> = fields
             .iter()
             .map(|(name, value)| format!("\"{name}\": {value}"))
             .collect();
-        json_string += &format!("\t{{{}}}", fields.join(", "));
+        text += &format!("\t{{{}}}", fields.join(", "));
     }
-    eprintln!("{json_string}");
+    eprintln!("{text}");
 }
 
 /// Encodes a string as JSON, for use as a field value.

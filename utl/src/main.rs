@@ -189,6 +189,12 @@ fn version(_: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Creates the single-threaded runtime of the commands that use the network.
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().map_err(Failure::general)
+}
+
 fn main() -> ExitCode {
     let raw_arguments: Vec<String> = std::env::args_os()
         .skip(1)

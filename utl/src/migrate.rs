@@ -6,16 +6,16 @@ use quorate_core::apply::entry;
 use quorate_core::disk::Disk as _;
 use quorate_core::offline::{self, OfflineError, StorageFormat};
 use quorate_core::wal;
-use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
+use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_proto::raftpb::EntryType;
 
 use crate::failure::Failure;
 use crate::{files, log};
 
 pub(crate) const FLAGS: &[Flag] = &[
-    Flag::new("data-dir", Kind::Text, "", "Path to the etcd data dir").required(),
-    Flag::new("force", Kind::Bool, "false", "Ignore migration failure and forcefully override storage version. Not recommended."),
-    Flag::new("target-version", Kind::Text, "", "Target etcd version to migrate contents of data dir. Minimal value 3.5. Format \"X.Y\" for example 3.6.").required(),
+    Flag::text("data-dir", "Path to the etcd data dir").required(),
+    Flag::switch("force", "Ignore migration failure and forcefully override storage version. Not recommended."),
+    Flag::text("target-version", "Target etcd version to migrate contents of data dir. Minimal value 3.5. Format \"X.Y\" for example 3.6.").required(),
 ];
 
 /// Major and minor version of etcd.
@@ -41,11 +41,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let current = detect_version(&format)?;
     if current == target {
         let version = log::json_string(format!("{}.{}", target.0, target.1));
-        log::line(
-            "info",
-            "storage version up-to-date",
-            &[("storage-version", version)],
-        );
+        let fields = [("storage-version", version)];
+        log::line("info", "storage version up-to-date", &fields);
         return Ok(());
     }
     // From 3.6 on the members bucket is the source of truth, so it must be right before the
@@ -54,11 +51,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         match reconcile_membership(&mut disk) {
             Err(error) if arguments.is_set("force") => {
                 let fields = [("error", log::json_string(error.to_string()))];
-                log::line(
-                    "warn",
-                    "cannot verify the stored membership; continuing because of --force",
-                    &fields,
-                );
+                let message = "cannot verify the stored membership; continuing because of --force";
+                log::line("warn", message, &fields);
             }
             result => result.map_err(Failure::general)?,
         }
@@ -68,12 +62,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     match checked {
         Ok(()) => {}
         Err(reason) if arguments.is_set("force") => {
-            let error = log::json_string(&reason);
-            log::line(
-                "info",
-                "normal migrate failed, trying with force",
-                &[("error", error)],
-            );
+            let fields = [("error", log::json_string(&reason))];
+            log::line("info", "normal migrate failed, trying with force", &fields);
         }
         Err(reason) => return Err(Failure::general(reason)),
     }

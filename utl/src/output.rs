@@ -29,6 +29,26 @@ pub(crate) struct Cell {
     pub(crate) value: String,
 }
 
+impl Cell {
+    /// Creates a cell from its labels in the `table`, `fields` and `json` formats, and its value,
+    /// which must display as JSON.
+    pub(crate) fn new([column, field, json]: [&'static str; 3], value: impl ToString) -> Self {
+        let value = value.to_string();
+        Self {
+            column,
+            field,
+            json,
+            display: value.clone(),
+            value,
+        }
+    }
+
+    /// Replaces the human-readable form of the value.
+    pub(crate) fn shown_as(self, display: String) -> Self {
+        Self { display, ..self }
+    }
+}
+
 impl Format {
     /// Parses `--write-out`. etcdutl recognizes `protobuf`, but cannot print any result in that
     /// format.
@@ -38,10 +58,7 @@ impl Format {
             "fields" => Ok(Self::Fields),
             "json" => Ok(Self::Json),
             "table" => Ok(Self::Table),
-            "protobuf" => Err(Failure::new(
-                Exit::BadFeature,
-                "protobuf not supported as output format",
-            )),
+            "protobuf" => Err(Failure::unsupported_format(name)),
             _ => Err(Failure::new(Exit::BadFeature, "unsupported output format")),
         }
     }

@@ -4,6 +4,8 @@
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
 
+use quorate_core::offline::RestoreObserver;
+
 /// Operations that finish within this time print no progress.
 const INITIAL_DELAY: Duration = Duration::from_secs(2);
 
@@ -71,19 +73,25 @@ impl Progress {
         let percent = (self.done * 100)
             .checked_div(self.total)
             .map_or(100, |percent| percent.min(99));
-        let (done, total) = match self.unit {
-            Unit::Bytes => (self.done >> 20, self.total >> 20),
-            Unit::Entries => (self.done, self.total),
-        };
-        let unit = match self.unit {
-            Unit::Bytes => "MiB",
-            Unit::Entries => "entries",
+        let (done, total, unit) = match self.unit {
+            Unit::Bytes => (self.done >> 20, self.total >> 20, "MiB"),
+            Unit::Entries => (self.done, self.total, "entries"),
         };
         let label = self.label;
         format!(
             "{label}: {percent} % ({done} of {total} {unit}), {} s",
             elapsed.as_secs()
         )
+    }
+}
+
+impl RestoreObserver for Progress {
+    fn on_read(&mut self, bytes: usize) {
+        self.add(bytes as u64);
+    }
+
+    fn may_end(&mut self) -> bool {
+        true
     }
 }
 

@@ -26,7 +26,8 @@ use crate::status::integrity_error;
 use crate::wal_replay::{self, Replayed};
 use crate::{files, log};
 
-const DIGEST_BYTES: usize = 32;
+/// The length of the SHA-256 digest at the end of a snapshot.
+pub(crate) const DIGEST_BYTES: usize = 32;
 
 /// A database's length is a multiple of this size, so a remainder of 32 bytes indicates an appended
 /// digest.
@@ -45,12 +46,7 @@ pub(crate) const BUMP_REVISION: Flag = Flag::new(
     "How much to increase the latest revision after restore",
 );
 
-pub(crate) const DATA_DIR: Flag = Flag::new(
-    "data-dir",
-    Kind::Text,
-    "",
-    "Path to the output data directory",
-);
+pub(crate) const DATA_DIR: Flag = Flag::text("data-dir", "Path to the output data directory");
 
 pub(crate) const INITIAL_ADVERTISE_PEER_URLS: Flag = Flag::new(
     "initial-advertise-peer-urls",
@@ -80,10 +76,8 @@ pub(crate) const INITIAL_MEMORY_MAP_SIZE: Flag = Flag::new(
     "Initial memory map size of the database in bytes. It uses the default value if not defined or defined to 0",
 );
 
-pub(crate) const MARK_COMPACTED: Flag = Flag::new(
+pub(crate) const MARK_COMPACTED: Flag = Flag::switch(
     "mark-compacted",
-    Kind::Bool,
-    "false",
     "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0, disallowed otherwise)",
 );
 
@@ -94,24 +88,18 @@ pub(crate) const NAME: Flag = Flag::new(
     "Human-readable name for this member",
 );
 
-pub(crate) const SKIP_HASH_CHECK: Flag = Flag::new(
+pub(crate) const SKIP_HASH_CHECK: Flag = Flag::switch(
     "skip-hash-check",
-    Kind::Bool,
-    "false",
     "Ignore snapshot integrity hash value (required if copied from data directory)",
 );
 
-const SOURCE_WAL_DIR: Flag = Flag::new(
+const SOURCE_WAL_DIR: Flag = Flag::text(
     "source-wal-dir",
-    Kind::Text,
-    "",
     "WAL directory to replay on top of a copied member/snap/db (default: the one next to the file, if any; not in etcdutl)",
 );
 
-pub(crate) const WAL_DIR: Flag = Flag::new(
+pub(crate) const WAL_DIR: Flag = Flag::text(
     "wal-dir",
-    Kind::Text,
-    "",
     "Path to the WAL directory (use --data-dir if none given)",
 );
 
@@ -187,19 +175,13 @@ fn restore(
     members: Vec<MemberRecord>,
     identity: Metadata,
 ) -> Result<Revision, Failure> {
-    let backup =
-        Backup::open(source.database(), monitor).map_err(|error| integrity_error(&error))?;
+    let backup = Backup::open(source.database(), monitor).map_err(integrity_error)?;
     let replayed = replay_wal(source, &backup, arguments)?;
     let revision = match &replayed {
         Some(replayed) => replayed.state.revision(),
-        None => backup
-            .store_revision(monitor)
-            .map_err(|error| integrity_error(&error))?,
+        None => backup.store_revision(monitor).map_err(integrity_error)?,
     };
-    let bumped = match arguments.uint("bump-revision") {
-        0 => None,
-        bump => Some(bump_revision(revision, bump)?),
-    };
+    let bumped = bumped_revision(revision, arguments)?;
     let mut plan = RestorePlan {
         members,
         own: identity,
@@ -219,7 +201,7 @@ fn restore(
         None => backup.restore(disk, &plan, monitor),
     };
     restored.map_err(|error| match error {
-        OfflineError::Image(error) => integrity_error(&error),
+        OfflineError::Image(error) => integrity_error(error),
         error => Failure::general(error),
     })?;
     Ok(revision)
@@ -290,8 +272,16 @@ pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     );
 }
 
-/// Returns `latest + bump`, the new cluster's initial revision, and logs the bump as etcdutl does.
-pub(crate) fn bump_revision(latest: Revision, bump: u64) -> Result<Revision, Failure> {
+/// Returns the new cluster's initial revision, `latest` plus `--bump-revision`, and logs the bump
+/// as etcdutl does. Returns `None` if the flag is not set.
+pub(crate) fn bumped_revision(
+    latest: Revision,
+    arguments: &Arguments,
+) -> Result<Option<Revision>, Failure> {
+    let bump = arguments.uint("bump-revision");
+    if bump == 0 {
+        return Ok(None);
+    }
     let latest = latest.0;
     let sum = i64::try_from(bump).map(|bump| latest.checked_add(bump));
     let Ok(Some(revision)) = sum else {
@@ -299,18 +289,15 @@ pub(crate) fn bump_revision(latest: Revision, bump: u64) -> Result<Revision, Fai
             "--bump-revision {bump} would exceed the largest possible revision"
         )));
     };
-    log::line(
-        "info",
-        "bumping latest revision",
-        &[
-            ("latest-revision", latest.to_string()),
-            ("bump-amount", bump.to_string()),
-            ("new-latest-revision", revision.to_string()),
-        ],
-    );
+    let fields = [
+        ("latest-revision", latest.to_string()),
+        ("bump-amount", bump.to_string()),
+        ("new-latest-revision", revision.to_string()),
+    ];
+    log::line("info", "bumping latest revision", &fields);
     let fields = [("revision", revision.to_string())];
     log::line("info", "marking revision compacted", &fields);
-    Ok(Revision(revision))
+    Ok(Some(Revision(revision)))
 }
 
 /// Returns the new cluster's members and the restored member's IDs. The flags are validated as they
@@ -321,15 +308,11 @@ pub(crate) fn initial_members(
     let Outcome::Run(mut config) = config::parse(&[], &[]) else {
         unreachable!("the default server configuration is valid");
     };
-    arguments.text("name").clone_into(&mut config.name);
+    config.name = arguments.text("name").into();
     config.initial_advertise_peer_urls =
         Url::parse_list(arguments.text("initial-advertise-peer-urls"))?;
-    arguments
-        .text("initial-cluster")
-        .clone_into(&mut config.initial_cluster);
-    arguments
-        .text("initial-cluster-token")
-        .clone_into(&mut config.initial_cluster_token);
+    config.initial_cluster = arguments.text("initial-cluster").into();
+    config.initial_cluster_token = arguments.text("initial-cluster-token").into();
     config.initial_members().map_err(|ConfigError(reason)| {
         let bare = reason.strip_prefix("error setting up initial cluster: ");
         bare.unwrap_or(&reason).to_owned()

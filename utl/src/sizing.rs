@@ -47,10 +47,8 @@ const SAMPLE_NODES: u64 = 100;
 const GIB: u64 = 1 << 30;
 
 pub(crate) const FLAGS: &[Flag] = &[
-    Flag::new(
+    Flag::text(
         "from",
-        Kind::Text,
-        "",
         "Estimate for the data in this snapshot, or in member/snap/db of a stopped member",
     ),
     Flag::new(
@@ -119,24 +117,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         output::write(&requirements.text(data_size));
         return Ok(());
     }
-    let cell = |column, field, json, bytes: u64| Cell {
-        column,
-        field,
-        json,
-        display: size(bytes),
-        value: bytes.to_string(),
-    };
+    let cell = |labels, bytes: u64| Cell::new(labels, bytes).shown_as(size(bytes));
+    let used = requirements.memory_used;
     format.print(&[
-        cell("DATA", "Data", "data", data_size.checkpoint),
-        cell(
-            "MEMORY USED",
-            "MemoryUsed",
-            "memoryUsed",
-            requirements.memory_used,
-        ),
-        cell("MEMORY", "Memory", "memory", requirements.memory),
-        cell("DISK", "Disk", "disk", requirements.disk),
-        cell("QUOTA", "Quota", "quota", requirements.quota),
+        cell(["DATA", "Data", "data"], data_size.checkpoint),
+        cell(["MEMORY USED", "MemoryUsed", "memoryUsed"], used),
+        cell(["MEMORY", "Memory", "memory"], requirements.memory),
+        cell(["DISK", "Disk", "disk"], requirements.disk),
+        cell(["QUOTA", "Quota", "quota"], requirements.quota),
     ]);
     Ok(())
 }
@@ -187,7 +175,7 @@ fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
         .map_err(failed)?;
     let checkpoint = Content::new(mapped.bytes(), move || mapped.release());
     let replay = Replay::begin(Some(checkpoint), lease::Config::default(), usize::MAX);
-    let replay = replay.map_err(|error| crate::status::integrity_error(&error))?;
+    let replay = replay.map_err(crate::status::integrity_error)?;
     Ok(DataSize {
         memory: compressed_bytes(&replay.view()),
         checkpoint: replay.size_bytes(),
@@ -222,31 +210,18 @@ fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
         }
     };
     // A node renews its Lease every ten seconds and updates its status every five minutes.
-    put(
-        format!("/registry/leases/kube-node-lease/node-{node}"),
-        500,
-        60,
-    );
+    let key = format!("/registry/leases/kube-node-lease/node-{node}");
+    put(key, 500, 60);
     put(format!("/registry/minions/node-{node}"), 10_000, 3);
     for pod in 0..pods {
         let revisions = if pod % 10 == 0 { 5 } else { 1 };
-        put(
-            format!("/registry/pods/space-{pod}/app-{node}-{pod}"),
-            pod_bytes,
-            revisions,
-        );
-        put(
-            format!("/registry/events/space-{pod}/app-{node}-{pod}"),
-            900,
-            1,
-        );
+        let name = format!("space-{pod}/app-{node}-{pod}");
+        put(format!("/registry/pods/{name}"), pod_bytes, revisions);
+        put(format!("/registry/events/{name}"), 900, 1);
     }
     for other in 0..10 {
-        put(
-            format!("/registry/configmaps/space-{other}/settings-{node}"),
-            4_000,
-            1,
-        );
+        let key = format!("/registry/configmaps/space-{other}/settings-{node}");
+        put(key, 4_000, 1);
     }
 }
 
@@ -291,35 +266,24 @@ fn compressed_bytes(view: &View) -> u64 {
 mod tests {
     use super::*;
 
+    fn estimate(memory: u64, checkpoint: u64) -> Requirements {
+        Requirements::estimate(DataSize { memory, checkpoint })
+    }
+
     #[test]
     fn requirements_scale_with_data_size() {
-        let small = Requirements::estimate(DataSize {
-            memory: 1 << 20,
-            checkpoint: 1 << 20,
-        });
+        let small = estimate(1 << 20, 1 << 20);
         assert_eq!(small.quota, QUOTA_MIN);
         assert!(small.disk > EXTRA_SEGMENTS * SEGMENT_BYTES);
-        let large = Requirements::estimate(DataSize {
-            memory: 4 * GIB,
-            checkpoint: 3 * GIB,
-        });
+        let large = estimate(4 * GIB, 3 * GIB);
         assert_eq!(large.quota, 6 * GIB);
         assert!(large.memory > large.memory_used && large.disk > 9 * GIB);
     }
 
     #[test]
     fn memory_includes_the_compression_backlog() {
-        let memory = |checkpoint| {
-            Requirements::estimate(DataSize {
-                memory: 0,
-                checkpoint,
-            })
-            .memory
-        };
-        assert_eq!(
-            memory(30 * GIB) - memory(0),
-            COMPRESSION_BACKLOG_BYTES_MAX as u64
-        );
+        let growth = estimate(0, 30 * GIB).memory - estimate(0, 0).memory;
+        assert_eq!(growth, COMPRESSION_BACKLOG_BYTES_MAX as u64);
     }
 
     #[test]

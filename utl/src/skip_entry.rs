@@ -14,13 +14,7 @@ use crate::failure::Failure;
 use crate::{files, log};
 
 pub(crate) const FLAGS: &[Flag] = &[
-    Flag::new(
-        "data-dir",
-        Kind::Text,
-        "",
-        "Path to the data directory of a stopped member",
-    )
-    .required(),
+    Flag::text("data-dir", "Path to the data directory of a stopped member").required(),
     Flag::new(
         "index",
         Kind::Uint,
@@ -28,12 +22,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "Raft index of the entry, from the error that the member logged when it exited",
     )
     .required(),
-    Flag::new(
-        "wal-dir",
-        Kind::Text,
-        "",
-        "Path to the WAL directory (use --data-dir if none given)",
-    ),
+    crate::restore::WAL_DIR,
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -59,11 +48,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ("term", found.term.to_string()),
     ];
     if content.is_empty() {
-        log::line(
-            "info",
-            "the entry is already a no-op; nothing was changed",
-            &position,
-        );
+        let message = "the entry is already a no-op; nothing was changed";
+        log::line("info", message, &position);
         return Ok(());
     }
     let reason = match found.kind() {

@@ -17,50 +17,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     files::stat(file)?;
     let format = Format::parse(arguments.text("write-out"))?;
     let database = files::read_database(file, files::timeout(arguments))?;
-    let status = offline::status(database).map_err(|error| integrity_error(&error))?;
+    let status = offline::status(database).map_err(integrity_error)?;
+    let version = log::json_string(&status.version);
     format.print(&[
-        Cell {
-            column: "HASH",
-            field: "Hash",
-            json: "hash",
-            display: format!("{:x}", status.hash),
-            value: status.hash.to_string(),
-        },
-        Cell {
-            column: "REVISION",
-            field: "Revision",
-            json: "revision",
-            display: status.revision.to_string(),
-            value: status.revision.to_string(),
-        },
-        Cell {
-            column: "TOTAL KEYS",
-            field: "Keys",
-            json: "totalKey",
-            display: status.keys.to_string(),
-            value: status.keys.to_string(),
-        },
-        Cell {
-            column: "TOTAL SIZE",
-            field: "Size",
-            json: "totalSize",
-            display: size(status.bytes),
-            value: status.bytes.to_string(),
-        },
-        Cell {
-            column: "VERSION",
-            field: "Version",
-            json: "version",
-            display: status.version.clone(),
-            value: log::json_string(&status.version),
-        },
+        Cell::new(["HASH", "Hash", "hash"], status.hash).shown_as(format!("{:x}", status.hash)),
+        Cell::new(["REVISION", "Revision", "revision"], status.revision),
+        Cell::new(["TOTAL KEYS", "Keys", "totalKey"], status.keys),
+        Cell::new(["TOTAL SIZE", "Size", "totalSize"], status.bytes).shown_as(size(status.bytes)),
+        Cell::new(["VERSION", "Version", "version"], version).shown_as(status.version),
     ]);
     Ok(())
 }
 
 /// Reports a corrupt snapshot in etcdutl's wording. The error count is always 1, because
 /// verification stops at the first error.
-pub(crate) fn integrity_error(error: &impl std::fmt::Display) -> Failure {
+pub(crate) fn integrity_error(error: impl std::fmt::Display) -> Failure {
     Failure::general(format!(
         "snapshot file integrity check failed. 1 errors found.\n{error}"
     ))

@@ -14,6 +14,7 @@ use quorate_core::offline::Replay;
 use quorate_core::replica::{DryRun, ReadDisk};
 use quorate_core::types::{Index, Term};
 use quorate_core::wal;
+use quorate_etcd_cli::go::os_error;
 use quorate_server::disk::Mapped;
 
 use crate::files;
@@ -138,6 +139,6 @@ fn disk_error(operation: &'static str, path: &str, error: &io::Error) -> DiskErr
             ErrorKind::NotFound => DiskErrorKind::NotFound,
             _ => DiskErrorKind::Failed,
         },
-        message: files::go_error_text(error),
+        message: os_error(error),
     }
 }

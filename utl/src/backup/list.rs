@@ -7,7 +7,7 @@ use quorate_etcd_cli::table::{draw, size};
 use serde_json::json;
 
 use super::{BackupSource, CLUSTER, block_on};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::{self, Format};
 
 pub(crate) const FLAGS: &[Flag] = &[CLUSTER];
@@ -45,10 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             output::write(&format!("{}\n", json!(rows)));
         }
         Format::Fields => {
-            return Err(Failure::new(
-                Exit::BadFeature,
-                "fields not supported as output format",
-            ));
+            return Err(Failure::unsupported_format("fields"));
         }
     }
     Ok(())
@@ -89,12 +86,9 @@ impl<'a> Row<'a> {
     }
 
     fn cells(&self) -> Vec<String> {
-        let from = self
-            .from
-            .map_or_else(String::new, |(_, time)| time.to_string());
-        let first = self
-            .from
-            .map_or_else(String::new, |(revision, _)| revision.to_string());
+        let (first, from) = self.from.map_or_else(Default::default, |(revision, time)| {
+            (revision.to_string(), time.to_string())
+        });
         vec![
             format!("{:x}", self.cluster),
             from,

@@ -19,10 +19,8 @@ use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use crate::failure::Failure;
 
-pub(crate) const CLUSTER: Flag = Flag::new(
+pub(crate) const CLUSTER: Flag = Flag::text(
     "cluster",
-    Kind::Text,
-    "",
     "Cluster ID in hexadecimal; required if the backup target holds several clusters",
 );
 
@@ -33,18 +31,14 @@ pub(crate) const REVISION: Flag = Flag::new(
     "Restore the state as of this revision (default: the latest state in the backup)",
 );
 
-pub(crate) const TIME: Flag = Flag::new(
+pub(crate) const TIME: Flag = Flag::text(
     "time",
-    Kind::Text,
-    "",
     "Restore the state as of this time, such as 2026-01-31T13:45:00Z (default: the latest state \
      in the backup)",
 );
 
-pub(crate) const TIMELINE: Flag = Flag::new(
+pub(crate) const TIMELINE: Flag = Flag::text(
     "timeline",
-    Kind::Text,
-    "",
     "Restore from this timeline (one continuous backup history) in `backup list` (default: the \
      newest cluster's)",
 );
@@ -166,8 +160,5 @@ fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
 
 /// Runs an async command to completion on a single-threaded runtime.
 fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime.map_err(Failure::general)?.block_on(command)
+    crate::runtime()?.block_on(command)
 }

@@ -20,9 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
-
-/// The length of the SHA-256 digest at the end of a snapshot.
-const DIGEST_BYTES: usize = 32;
+use crate::restore::DIGEST_BYTES;
 
 /// The number of log segments that are fetched concurrently.
 const CONCURRENT_READS: usize = 8;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_core::offline::{RestoreObserver, RestorePlan};
+use quorate_core::offline::RestorePlan;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
@@ -17,7 +17,7 @@ use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::output;
 use crate::progress::{Progress, Unit};
-use crate::restore::{self, bump_revision, check_bump, derive_ids_from_state, initial_members};
+use crate::restore::{self, bumped_revision, check_bump, derive_ids_from_state, initial_members};
 
 pub(crate) const FLAGS: &[Flag] = &[
     restore::BUMP_REVISION,
@@ -50,11 +50,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         std::fs::create_dir_all(data).map_err(Failure::general)?;
         let rebuilt = rebuild(&source.storage, plan, target, data).await?;
         print_warnings(&rebuilt.warnings);
-        let revision = rebuilt.replay.revision();
-        let bumped = match arguments.uint("bump-revision") {
-            0 => None,
-            bump => Some(bump_revision(revision, bump)?),
-        };
+        let bumped = bumped_revision(rebuilt.replay.revision(), arguments)?;
         let summary = describe_state(&rebuilt);
         let mut plan = RestorePlan {
             members,
@@ -77,17 +73,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Describes the restored revision and time, and the snapshot and log entries that were used.
 pub(super) fn describe_state(rebuilt: &RebuiltState) -> String {
-    let RebuiltState {
-        replay,
-        time,
-        snapshot,
-        entries,
-        ..
-    } = rebuilt;
+    let (revision, time) = (rebuilt.replay.revision().0, rebuilt.time);
     format!(
-        "revision {} as of {time}, from the full snapshot of {} and {entries} log entries",
-        replay.revision().0,
-        snapshot.time,
+        "revision {revision} as of {time}, from the full snapshot of {} and {} log entries",
+        rebuilt.snapshot.time, rebuilt.entries,
     )
 }
 
@@ -98,24 +87,8 @@ pub(super) fn write_data_dir(
     plan: &RestorePlan,
 ) -> Result<(), Failure> {
     let bytes = rebuilt.replay.size_bytes();
-    let mut progress = WriteProgress(Progress::begin(
-        "writing the data directory",
-        Unit::Bytes,
-        bytes,
-    ));
+    let mut progress = Progress::begin("writing the data directory", Unit::Bytes, bytes);
     let disk = MmapDisk::open(data).map_err(Failure::general)?;
     let written = rebuilt.replay.restore(disk, plan, &mut progress);
     written.map_err(Failure::general)
-}
-
-struct WriteProgress(Progress);
-
-impl RestoreObserver for WriteProgress {
-    fn on_read(&mut self, bytes: usize) {
-        self.0.add(bytes as u64);
-    }
-
-    fn may_end(&mut self) -> bool {
-        true
-    }
 }

@@ -10,7 +10,7 @@ use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{self, RestorePlan};
 use quorate_core::types::Revision;
 use quorate_core::wal::{self, Metadata};
-use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
+use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::size;
 
@@ -19,24 +19,21 @@ use super::restore::{describe_state, write_data_dir};
 use super::{
     BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, print_warnings, restore_point,
 };
+use crate::destination::for_new_wal;
 use crate::failure::Failure;
 use crate::status::integrity_error;
 use crate::{files, hashkv, output};
 
 pub(crate) const FLAGS: &[Flag] = &[
-    Flag::new(
+    Flag::switch(
         "all",
-        Kind::Bool,
-        "false",
         "Verify every full snapshot and log segment, not only those that this restore needs, and \
          fail on any gap",
     ),
     CLUSTER,
     REVISION,
-    Flag::new(
+    Flag::text(
         "scratch-dir",
-        Kind::Text,
-        "",
         "Directory for the temporary restore (default: $TMPDIR or /tmp)",
     ),
     TIME,
@@ -67,7 +64,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
         let path = scratch.path().join(DATABASE).display().to_string();
         let database = files::read_database(&path, files::timeout(arguments))?;
-        let status = offline::status(database.clone()).map_err(|error| integrity_error(&error))?;
+        let status = offline::status(database.clone()).map_err(integrity_error)?;
         let found = hashkv::hash_database(database, revision)?;
         if found.hash != expected.hash {
             return Err(Failure::general(format!(
@@ -183,10 +180,7 @@ fn placeholder_cluster() -> RestorePlan {
             member: id,
             cluster: cluster_id(&[id]),
         },
-        log: wal::Options {
-            segment_bytes: 64 << 10,
-            ..wal::Options::default()
-        },
+        log: for_new_wal(wal::Options::default()),
         bumped: None::<Revision>,
     }
 }

@@ -19,13 +19,14 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{Evidence, RestoreObserver, RestorePlan, Survivor, check_recovery};
+use quorate_core::offline::{Evidence, RestorePlan, Survivor, check_recovery};
 use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::{self, Metadata};
+use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use self::old_data::OldData;
 use self::probe::{ProbeResult, Prober};
+use crate::destination::for_new_wal;
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 use crate::{files, output};
@@ -47,41 +48,19 @@ pub(crate) const FLAGS: &[Flag] = &[
         "Amount to add to the latest revision, so that clients cannot resume from a revision that \
          was lost",
     ),
-    Flag::new(
+    Flag::text(
         "cacert",
-        Kind::Text,
-        "",
         "CA bundle for verifying the TLS certificates of the other members",
     ),
-    Flag::new(
+    Flag::text(
         "cert",
-        Kind::Text,
-        "",
         "TLS client certificate for querying the other members",
     ),
-    Flag::new(
-        "data-dir",
-        Kind::Text,
-        "",
-        "Path to the data directory of a stopped member",
-    )
-    .required(),
-    Flag::new(
-        "key",
-        Kind::Text,
-        "",
-        "TLS client key for querying the other members",
-    ),
-    Flag::new(
-        "wal-dir",
-        Kind::Text,
-        "",
-        "Path to the WAL directory (use --data-dir if none given)",
-    ),
-    Flag::new(
+    Flag::text("data-dir", "Path to the data directory of a stopped member").required(),
+    Flag::text("key", "TLS client key for querying the other members"),
+    crate::restore::WAL_DIR,
+    Flag::switch(
         "yes",
-        Kind::Bool,
-        "false",
         "Skip the confirmation prompt; the safety checks still apply",
     ),
 ];
@@ -142,20 +121,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let plan = RestorePlan {
         members: vec![member],
         own: metadata,
-        // The new WAL holds only a few records. The member extends the segment when it starts.
-        log: wal::Options {
-            segment_bytes: 64 << 10,
-            ..wal_options
-        },
+        log: for_new_wal(wal_options),
         bumped: (bumped > disk_summary.revision.0).then_some(Revision(bumped)),
     };
     old_data.preserve()?;
     let bytes = old_data.checkpoint_bytes();
-    let mut progress = WriteProgress(Progress::begin(
-        "writing the new database",
-        Unit::Bytes,
-        bytes,
-    ));
+    let mut progress = Progress::begin("writing the new database", Unit::Bytes, bytes);
     let restored = survivor.restore(disk, &plan, &mut progress);
     drop(progress);
     restored.map_err(|error| {
@@ -232,16 +203,4 @@ fn is_confirmed() -> Result<bool, Failure> {
     let read = std::io::stdin().lock().read_line(&mut input);
     read.map_err(Failure::general)?;
     Ok(input.trim() == "yes")
-}
-
-struct WriteProgress(Progress);
-
-impl RestoreObserver for WriteProgress {
-    fn on_read(&mut self, bytes: usize) {
-        self.0.add(bytes as u64);
-    }
-
-    fn may_end(&mut self) -> bool {
-        true
-    }
 }

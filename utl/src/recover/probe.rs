@@ -12,6 +12,7 @@ use quorate_core::offline::{Evidence, PeerStatus};
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::Arguments;
+use quorate_etcd_cli::go::os_error;
 use quorate_net::client::{Client, Config, Endpoint, Security};
 use quorate_net::tls::TlsInfo;
 use quorate_server::config::Url;
@@ -19,7 +20,6 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Runtime;
 
 use crate::failure::Failure;
-use crate::files;
 
 /// The timeout for one connection attempt or request. A running member responds much sooner.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,7 +34,7 @@ pub(super) struct ProbeResult {
 }
 
 /// The result of connecting to one URL.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 enum PortState {
     Open,
     /// The host is reachable, but no process listens at the address.
@@ -63,10 +63,7 @@ impl Prober {
         } else {
             Security::default()
         };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(Failure::general)?;
+        let runtime = crate::runtime()?;
         Ok(Self { security, runtime })
     }
 
@@ -86,9 +83,7 @@ impl Prober {
     /// Returns the first of `urls` that accepts connections.
     pub(super) fn first_open<'a>(&self, urls: &'a [String]) -> Option<&'a str> {
         let ports = self.runtime.block_on(connect_all(urls));
-        let open = ports
-            .iter()
-            .find(|(_, port)| matches!(port, PortState::Open));
+        let open = ports.iter().find(|(_, port)| *port == PortState::Open);
         open.map(|(url, _)| *url)
     }
 
@@ -106,9 +101,7 @@ impl Prober {
                 }
             }
         }
-        let open_peer = peers
-            .iter()
-            .find(|(_, port)| matches!(port, PortState::Open));
+        let open_peer = peers.iter().find(|(_, port)| *port == PortState::Open);
         let open_peer = open_peer.map(|(url, _)| format!("{url} accepts connections"));
         if let Some(detail) = listening.or(open_peer) {
             return (Evidence::Listening, detail);
@@ -151,7 +144,7 @@ impl Prober {
 async fn connect_all(urls: &[String]) -> Vec<(&str, PortState)> {
     let ports = urls.iter().map(async |url| {
         let port = connect(url).await;
-        let unreachable = |error: io::Error| PortState::Unreachable(files::go_error_text(&error));
+        let unreachable = |error: io::Error| PortState::Unreachable(os_error(&error));
         (url.as_str(), port.unwrap_or_else(unreachable))
     });
     join_all(ports).await
