@@ -61,16 +61,16 @@ fn handle_parse_error(
     error: &clap::Error,
 ) -> Result<(), Failure> {
     match error.kind() {
-        ErrorKind::DisplayHelp => crate::output::write(error.render().to_string().as_bytes()),
+        ErrorKind::DisplayHelp => crate::output::write(error.render().to_string()),
         ErrorKind::InvalidSubcommand
         | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             if let Some(group) = find_command_group(root, arguments) {
-                return crate::output::write(group.render_help().to_string().as_bytes());
+                return crate::output::write(group.render_help().to_string());
             }
             let name = error_context(error, ContextKind::InvalidSubcommand);
             let Some(name) = name.filter(|_| error.kind() == ErrorKind::InvalidSubcommand) else {
-                return crate::output::write(root.render_help().to_string().as_bytes());
+                return crate::output::write(root.render_help().to_string());
             };
             let unknown = error_messages::unknown_command(&name, NAME);
             let message = format!("Error: {unknown}\n{}\n", error_messages::see_help(NAME));

@@ -69,9 +69,28 @@ impl Failure {
         Self::new(Exit::Arguments, message)
     }
 
-    /// Creates a failure for an RPC that returned an error.
-    pub(crate) fn rpc(error: &ClientError) -> Self {
-        Self::new(Exit::General, describe_error(error))
+    /// Creates a failure with the general exit code.
+    pub(crate) fn general(message: impl Display) -> Self {
+        Self::new(Exit::General, message)
+    }
+
+    /// Creates a failure for a flag value that is not supported.
+    pub(crate) fn feature(message: impl Display) -> Self {
+        Self::new(Exit::Feature, message)
+    }
+
+    /// Creates a failure without a message, for a command that has already printed the reason.
+    pub(crate) fn silent() -> Self {
+        Self::raw(Exit::General, String::new())
+    }
+
+    /// Fails without a message if `has_failed` is set.
+    pub(crate) fn silent_if(has_failed: bool) -> Result<(), Self> {
+        if has_failed {
+            Err(Self::silent())
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes the error to stderr and returns the exit code.
@@ -79,6 +98,12 @@ impl Failure {
         // Ignore write errors: if stderr is closed, the exit code still reports the failure.
         let _ = write!(stderr(), "{}", self.stderr);
         ExitCode::from(self.code)
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self::general(describe_error(&error))
     }
 }
 
@@ -104,12 +129,8 @@ impl From<std::io::Error> for Failure {
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
         ClientError::Connect(reason) => {
-            log_line(
-                "warn",
-                "no endpoint could be reached",
-                "error",
-                &reason.to_string(),
-            );
+            let reason = reason.to_string();
+            log_line("warn", "no endpoint could be reached", "error", &reason);
             "context deadline exceeded".to_string()
         }
         ClientError::Status(status) if status.code() == Code::DeadlineExceeded => {

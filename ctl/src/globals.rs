@@ -266,7 +266,7 @@ impl GlobalFlags {
         }
         if let [secure, plain] = &errors[..] {
             let message = format!("dns lookup errors: {secure} and {plain}");
-            return Err(Failure::new(Exit::General, message));
+            return Err(Failure::general(message));
         }
         if !self.insecure_discovery {
             endpoints.retain(|endpoint| {
@@ -399,11 +399,8 @@ impl Context {
         self.apply_environment(&mut flags, known_variables)?;
         if flags.debug {
             for name in FLAG_NAMES {
-                print_stderr(format_args!(
-                    "{}={}",
-                    env_var_name(name),
-                    flags.format_value(name)
-                ));
+                let (variable, value) = (env_var_name(name), flags.format_value(name));
+                print_stderr(format_args!("{variable}={value}"));
             }
         }
         let printer = Printer {
@@ -459,7 +456,7 @@ impl Context {
                 let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                                (either unset environment variable or disable flag))";
                 log_line("fatal", message, "environment-variable", &variable);
-                return Err(Failure::raw(Exit::General, String::new()));
+                return Err(Failure::silent());
             }
             let value = value.to_string_lossy();
             if !value.is_empty() {

@@ -41,23 +41,6 @@ impl Json {
         }
     }
 
-    /// Encodes an integer.
-    pub(crate) fn number(number: impl Into<i128>) -> Self {
-        let number = number.into();
-        Self {
-            text: number.to_string(),
-            is_empty: number == 0,
-        }
-    }
-
-    /// Encodes a boolean.
-    pub(crate) fn flag(flag: bool) -> Self {
-        Self {
-            text: flag.to_string(),
-            is_empty: !flag,
-        }
-    }
-
     /// Encodes bytes as a base64 string.
     pub(crate) fn bytes(bytes: &[u8]) -> Self {
         Self {
@@ -94,6 +77,27 @@ impl Json {
     }
 }
 
+/// Implements `From` for integers and booleans, whose JSON form is their `Display` form.
+macro_rules! from_scalars {
+    ($($scalar:ty),*) => {$(
+        impl From<$scalar> for Json {
+            fn from(value: $scalar) -> Self {
+                let is_empty = value == <$scalar>::default();
+                Self { text: value.to_string(), is_empty }
+            }
+        }
+    )*};
+}
+
+from_scalars!(bool, i32, i64, u32, u64);
+
+/// Encodes a nested protobuf message, or `null` if it is absent.
+impl From<Option<Self>> for Json {
+    fn from(message: Option<Self>) -> Self {
+        message.unwrap_or_else(Self::null)
+    }
+}
+
 impl std::fmt::Display for Json {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(&self.text)
@@ -108,25 +112,18 @@ pub(crate) struct Object {
 
 impl Object {
     /// Adds a field.
-    pub(crate) fn field(mut self, name: &str, value: Json) -> Self {
-        self.members.push(format!("\"{name}\":{}", value.text));
+    pub(crate) fn field(mut self, name: &str, value: impl Into<Json>) -> Self {
+        self.members.push(format!("\"{name}\":{}", value.into()));
         self
     }
 
     /// Adds a field unless it has a zero value, like Go's `omitempty`.
-    pub(crate) fn optional(self, name: &str, value: Json) -> Self {
+    pub(crate) fn optional(self, name: &str, value: impl Into<Json>) -> Self {
+        let value = value.into();
         if value.is_empty {
             self
         } else {
             self.field(name, value)
-        }
-    }
-
-    /// Adds a field for a nested protobuf message, if the message is present.
-    pub(crate) fn message(self, name: &str, value: Option<Json>) -> Self {
-        match value {
-            Some(value) => self.field(name, value),
-            None => self,
         }
     }
 
@@ -160,8 +157,8 @@ mod tests {
     #[test]
     fn only_optional_fields_omit_zero_values() {
         let object = Json::object()
-            .field("count", Json::number(0))
-            .optional("more", Json::flag(false))
+            .field("count", 0)
+            .optional("more", false)
             .optional("key", Json::bytes(b"a\xff"))
             .field("events", Json::list_or_null([]));
         assert_eq!(object.finish(), r#"{"count":0,"key":"Yf8=","events":null}"#);

@@ -2,7 +2,7 @@
 
 use std::io::BufRead;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// Reads a new password for `user`: prompts twice on the terminal if `interactive`, and otherwise
 /// takes the first word of stdin.
@@ -32,7 +32,7 @@ pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure>
 
 /// Prompts for the password of the user given with `--user`.
 pub(crate) fn prompt_for_login() -> Result<String, Failure> {
-    read_from_terminal("Password: ").map_err(|message| Failure::new(Exit::General, message))
+    read_from_terminal("Password: ").map_err(Failure::general)
 }
 
 fn read_from_terminal(prompt: &str) -> Result<String, String> {

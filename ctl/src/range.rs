@@ -1,4 +1,9 @@
-//! Builds the `key` and `range_end` fields of etcd requests.
+//! Builds range requests: key ranges, pagination and batched reads.
+
+use bytes::Bytes;
+use quorate_net::client::{Client, ClientError};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::{request_op::Request, response_op::Response};
 
 /// The `range_end` that makes a range unbounded above.
 pub(crate) const NO_END: &[u8] = b"\0";
@@ -16,20 +21,20 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Returns the first key of the range for `prefix`. An empty prefix yields `\0`, because etcd
+/// rejects an empty key.
+pub(crate) fn range_start(prefix: &[u8]) -> Vec<u8> {
+    if prefix.is_empty() {
+        vec![0]
+    } else {
+        prefix.to_vec()
+    }
+}
+
 /// Returns the `(key, range_end)` that covers all keys with `prefix`. An empty prefix covers every
 /// key.
 pub(crate) fn prefix_range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    if prefix.is_empty() {
-        return from_key_range(prefix);
-    }
-    let end = prefix_end(&prefix);
-    (prefix, end)
-}
-
-/// Returns the `(key, range_end)` that covers all keys greater than or equal to `key`.
-pub(crate) fn from_key_range(key: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    let key = if key.is_empty() { vec![0] } else { key };
-    (key, NO_END.to_vec())
+    (range_start(&prefix), prefix_end(&prefix))
 }
 
 /// Returns the `(key, range_end)` selected by `--prefix`, `--from-key` or an explicit range end.
@@ -43,10 +48,58 @@ pub(crate) fn key_range(
     if is_prefix {
         prefix_range(key)
     } else if is_from_key {
-        from_key_range(key)
+        (range_start(&key), NO_END.to_vec())
     } else {
         (key, range_end.unwrap_or_default())
     }
+}
+
+/// Returns a request that reads one key.
+pub(crate) fn key_request(key: impl Into<Bytes>) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.into(),
+        ..pb::RangeRequest::default()
+    }
+}
+
+/// Returns a request that reads all keys with `prefix`.
+pub(crate) fn prefix_request(prefix: &[u8]) -> pb::RangeRequest {
+    pb::RangeRequest {
+        range_end: prefix_end(prefix).into(),
+        ..key_request(range_start(prefix))
+    }
+}
+
+/// Advances a paginated `request` to the keys after `page`, at the same revision.
+pub(crate) fn continue_after(page: &pb::RangeResponse, request: &mut pb::RangeRequest) {
+    // The header holds the store's current revision, which is the one that was read only if the
+    // request named none.
+    if request.revision <= 0 {
+        request.revision = page.header.map_or(0, |header| header.revision);
+    }
+    if let Some(last) = page.kvs.last() {
+        request.key = [&last.key[..], &[0]].concat().into();
+    }
+}
+
+/// Executes `requests` in one read-only transaction, and returns one response for each.
+pub(crate) async fn read_batch(
+    client: &Client,
+    requests: impl Iterator<Item = pb::RangeRequest>,
+) -> Result<Vec<pb::RangeResponse>, ClientError> {
+    let operation = |range| pb::RequestOp {
+        request: Some(Request::RequestRange(range)),
+    };
+    let txn = pb::TxnRequest {
+        success: requests.map(operation).collect(),
+        ..pb::TxnRequest::default()
+    };
+    let responses = client.txn(txn).await?.responses.into_iter();
+    let ranges = responses.map(|operation| match operation.response {
+        Some(Response::ResponseRange(range)) => range,
+        _ => pb::RangeResponse::default(),
+    });
+    Ok(ranges.collect())
 }
 
 #[cfg(test)]

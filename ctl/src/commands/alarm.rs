@@ -1,54 +1,39 @@
 //! The `alarm list` and `alarm disarm` commands.
 
-use std::ffi::OsString;
-
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
+use super::HiddenArgs;
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 
-/// Arguments of `alarm`.
-#[derive(Debug, Args)]
-pub(crate) struct Alarm {
-    #[command(subcommand)]
-    command: AlarmCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum AlarmCommand {
+pub(crate) enum Alarm {
     /// Lists all alarms
-    List {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    List(HiddenArgs),
     /// Disarms all alarms
-    Disarm {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Disarm(HiddenArgs),
 }
 
 impl Alarm {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (name, args, disarms) = match &self.command {
-            AlarmCommand::List { args } => ("list", args, false),
-            AlarmCommand::Disarm { args } => ("disarm", args, true),
+        let (name, args, disarms) = match &self {
+            Self::List(hidden) => ("list", &hidden.args, false),
+            Self::Disarm(hidden) => ("disarm", &hidden.args, true),
         };
         if !args.is_empty() {
             let message = format!("alarm {name} command accepts no arguments");
             return Err(Failure::arguments(message));
         }
         let session = context.open(CallTimeout::FromFlag).await?;
-        let result = if disarms {
-            disarm(&session.client).await
+        let response = if disarms {
+            disarm(&session.client).await?
         } else {
-            list(&session.client).await
+            list(&session.client).await?
         };
-        let response = result.map_err(|error| Failure::rpc(&error))?;
         session.printer.print(Output::Alarms(&response))
     }
 }

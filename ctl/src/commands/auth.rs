@@ -2,42 +2,27 @@
 
 use std::ffi::OsString;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::failure::{Exit, Failure, describe_error};
+use super::HiddenArgs;
+use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::{self, Output};
 
 /// The name of the user and of the role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
 
-/// Arguments of `auth`.
-#[derive(Debug, Args)]
-pub(crate) struct Auth {
-    #[command(subcommand)]
-    command: AuthCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum AuthCommand {
+pub(crate) enum Auth {
     /// Enables authentication
-    Enable {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Enable(HiddenArgs),
     /// Disables authentication
-    Disable {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Disable(HiddenArgs),
     /// Returns authentication status
-    Status {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Status(HiddenArgs),
     /// Creates the root user and enables authentication, unless it is already enabled (not in
     /// etcdctl)
     Init {
@@ -51,14 +36,14 @@ enum AuthCommand {
 
 impl Auth {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (name, args) = match &self.command {
-            AuthCommand::Enable { args } => ("enable", args),
-            AuthCommand::Disable { args } => ("disable", args),
-            AuthCommand::Status { args } => ("status", args),
-            AuthCommand::Init { root_password, .. } if root_password.is_empty() => {
+        let (name, args) = match &self {
+            Self::Enable(hidden) => ("enable", &hidden.args),
+            Self::Disable(hidden) => ("disable", &hidden.args),
+            Self::Status(hidden) => ("status", &hidden.args),
+            Self::Init { root_password, .. } if root_password.is_empty() => {
                 return Err(Failure::arguments("auth init requires --root-password"));
             }
-            AuthCommand::Init { args, .. } => ("init", args),
+            Self::Init { args, .. } => ("init", args),
         };
         if !args.is_empty() {
             let message = format!("auth {name} command does not accept any arguments");
@@ -66,29 +51,25 @@ impl Auth {
         }
         let session = context.open(CallTimeout::FromFlag).await?;
         let client = &session.client;
-        let call = |error| Failure::rpc(&error);
-        match self.command {
-            AuthCommand::Enable { .. } => {
-                enable(client).await.map_err(call)?;
+        match self {
+            Self::Enable(_) => {
+                enable(client).await?;
                 output::write(b"Authentication Enabled\n")
             }
-            AuthCommand::Disable { .. } => {
-                let request = pb::AuthDisableRequest {};
-                client.auth_disable(request).await.map_err(call)?;
+            Self::Disable(_) => {
+                client.auth_disable(pb::AuthDisableRequest {}).await?;
                 output::write(b"Authentication Disabled\n")
             }
-            AuthCommand::Status { .. } => {
-                let result = client.auth_status(pb::AuthStatusRequest {}).await;
-                let response =
-                    result.map_err(|error| Failure::new(Exit::General, describe_error(&error)))?;
+            Self::Status(_) => {
+                let response = client.auth_status(pb::AuthStatusRequest {}).await?;
                 session.printer.print(Output::AuthStatus(&response))
             }
-            AuthCommand::Init { root_password, .. } => {
-                if is_enabled(client).await.map_err(call)? {
+            Self::Init { root_password, .. } => {
+                if is_enabled(client).await? {
                     return output::write(b"Authentication is already enabled\n");
                 }
-                set_up_root(client, root_password).await.map_err(call)?;
-                enable(client).await.map_err(call)?;
+                set_up_root(client, root_password).await?;
+                enable(client).await?;
                 output::write(b"Authentication Enabled\n")
             }
         }

@@ -7,7 +7,7 @@ use clap::Args;
 use quorate_etcd_cli::go::number::parse_int;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 
 /// Flags of `compaction`.
@@ -25,15 +25,13 @@ impl Compaction {
         let [revision] = self.args.as_slice() else {
             return Err(Failure::arguments("compaction command needs 1 argument"));
         };
-        let revision = parse_int(revision.as_bytes(), 10)
-            .map_err(|error| Failure::new(Exit::General, error))?;
+        let revision = parse_int(revision.as_bytes(), 10).map_err(Failure::general)?;
         let session = context.open(CallTimeout::FromFlag).await?;
         let request = pb::CompactionRequest {
             revision,
             physical: self.physical,
         };
-        let result = session.client.compact(request).await;
-        result.map_err(|error| Failure::rpc(&error))?;
-        crate::output::write(format!("compacted revision {revision}\n").as_bytes())
+        session.client.compact(request).await?;
+        crate::output::write(format!("compacted revision {revision}\n"))
     }
 }

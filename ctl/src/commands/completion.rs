@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use quorate_etcd_cli::cobra::error_messages;
 
 use crate::cobra::NAME;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// The shells that etcdctl supports.
 const SHELLS: [(&str, Shell); 4] = [
@@ -29,12 +29,12 @@ impl Completion {
     pub(super) fn run(self, definition: clap::Command) -> Result<(), Failure> {
         let [name] = &self.args[..] else {
             let message = error_messages::not_one_argument(self.args.len());
-            return Err(Failure::new(Exit::General, message));
+            return Err(Failure::general(message));
         };
         let Some((_, shell)) = SHELLS.iter().find(|(known, _)| name == known) else {
             let command = format!("{NAME} completion");
             let message = error_messages::bad_argument(&name.to_string_lossy(), &command);
-            return Err(Failure::new(Exit::General, message));
+            return Err(Failure::general(message));
         };
         let mut script = Vec::new();
         let mut command = with_value_hints(definition, *shell);

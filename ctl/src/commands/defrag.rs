@@ -7,8 +7,9 @@ use clap::Args;
 use quorate_etcd_cli::go::duration;
 
 use super::endpoint;
-use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use crate::failure::{Failure, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context};
+use crate::output::write;
 
 /// Flags of `defrag`.
 #[derive(Debug, Args)]
@@ -31,9 +32,9 @@ impl Defrag {
             let took = duration::format(start.elapsed());
             match result {
                 Ok(_) => {
-                    let message =
-                        format!("Finished defragmenting etcd member[{name}]. took {took}\n");
-                    crate::output::write(message.as_bytes())?;
+                    write(format!(
+                        "Finished defragmenting etcd member[{name}]. took {took}\n"
+                    ))?;
                 }
                 Err(error) => {
                     let error = describe_error(&error);
@@ -44,9 +45,6 @@ impl Defrag {
                 }
             }
         }
-        if has_failed {
-            return Err(Failure::raw(Exit::General, String::new()));
-        }
-        Ok(())
+        Failure::silent_if(has_failed)
     }
 }

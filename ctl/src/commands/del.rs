@@ -39,8 +39,7 @@ impl Del {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let request = self.request()?;
         let session = context.open(CallTimeout::FromFlag).await?;
-        let result = session.client.delete_range(request).await;
-        let response = result.map_err(|error| Failure::rpc(&error))?;
+        let response = session.client.delete_range(request).await?;
         session.printer.print(Output::Delete(&response))
     }
 

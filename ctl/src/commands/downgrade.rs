@@ -1,25 +1,18 @@
 //! The `downgrade validate`, `downgrade enable` and `downgrade cancel` commands.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-use super::lossy_string;
+use super::{HiddenArgs, lossy_string};
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 
-/// Arguments of `downgrade`.
-#[derive(Debug, Args)]
-pub(crate) struct Downgrade {
-    #[command(subcommand)]
-    command: DowngradeCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum DowngradeCommand {
+pub(crate) enum Downgrade {
     /// Validate downgrade capability before starting downgrade
     Validate {
         /// <TARGET_VERSION>
@@ -31,28 +24,22 @@ enum DowngradeCommand {
         args: Vec<OsString>,
     },
     /// Cancel the ongoing downgrade action to cluster
-    Cancel {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Cancel(HiddenArgs),
 }
 
 impl Downgrade {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (verb, action, version) = match &self.command {
-            DowngradeCommand::Validate { args } => {
-                ("validate", DowngradeAction::Validate, target(args)?)
-            }
-            DowngradeCommand::Enable { args } => ("enable", DowngradeAction::Enable, target(args)?),
-            DowngradeCommand::Cancel { .. } => ("cancel", DowngradeAction::Cancel, String::new()),
+        let (verb, action, version) = match &self {
+            Self::Validate { args } => ("validate", DowngradeAction::Validate, target(args)?),
+            Self::Enable { args } => ("enable", DowngradeAction::Enable, target(args)?),
+            Self::Cancel(_) => ("cancel", DowngradeAction::Cancel, String::new()),
         };
         let session = context.open(CallTimeout::FromFlag).await?;
         let request = pb::DowngradeRequest {
             action: action.into(),
             version,
         };
-        let result = session.client.downgrade(request).await;
-        let response = &result.map_err(|error| Failure::rpc(&error))?;
+        let response = &session.client.downgrade(request).await?;
         session.printer.print(Output::Downgrade { verb, response })
     }
 }
@@ -61,7 +48,7 @@ fn target(args: &[OsString]) -> Result<String, Failure> {
     match args {
         [] => Err(Failure::arguments("TARGET_VERSION not provided")),
         [version] if version.is_empty() => Err(Failure::arguments("target version not provided")),
-        [version] => Ok(lossy_string(OsStr::new(version))),
+        [version] => Ok(lossy_string(version)),
         _ => Err(Failure::arguments("too many arguments")),
     }
 }

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use tonic::Code;
 
-use super::lease_session::{self, ShutdownSignal, general_failure};
+use super::lease_session::{self, ShutdownSignal, argument_bytes};
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::Output;
@@ -51,25 +51,20 @@ async fn campaign(context: &Context, name: &OsStr, proposal: &OsStr) -> Result<(
     let session = context.open(CallTimeout::Unlimited).await?;
     let lease = lease_session::grant(&session, TTL).await?;
     let mut lease_lost = std::pin::pin!(lease_session::keep_alive(&session, lease));
-    let (name, proposal) = (
-        lease_session::argument_bytes(name),
-        lease_session::argument_bytes(proposal),
-    );
+    let (name, proposal) = (argument_bytes(name), argument_bytes(proposal));
     let elected = tokio::select! {
-        elected = session.client.campaign(name, lease, proposal) => {
-            elected.map_err(|error| Failure::rpc(&error))?
-        }
-        () = shutdown.recv() => return Err(general_failure("context canceled")),
-        () = &mut lease_lost => return Err(general_failure("elect: session expired")),
+        elected = session.client.campaign(name, lease, proposal) => elected?,
+        () = shutdown.recv() => return Err(Failure::general("context canceled")),
+        () = &mut lease_lost => return Err(Failure::general("elect: session expired")),
     };
     let leader = elected.leader.unwrap_or_default();
     lease_session::print_key(&session, leader.key.clone(), "elect: session expired").await?;
     tokio::select! {
         () = shutdown.recv() => {}
-        () = lease_lost => return Err(general_failure("elect: session expired")),
+        () = lease_lost => return Err(Failure::general("elect: session expired")),
     }
-    let resigned = session.client.resign(leader).await;
-    resigned.map(drop).map_err(|error| Failure::rpc(&error))
+    session.client.resign(leader).await?;
+    Ok(())
 }
 
 async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
@@ -86,11 +81,7 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
 async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure> {
     let mut last_printed = KeyValue::default();
     loop {
-        let last_error = match session
-            .client
-            .observe(lease_session::argument_bytes(name))
-            .await
-        {
+        let last_error = match session.client.observe(argument_bytes(name)).await {
             Ok(mut leaders) => loop {
                 match leaders.message().await {
                     Ok(Some(leader)) => {
@@ -105,14 +96,14 @@ async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure>
                             session.printer.print(Output::Range(&response))?;
                         }
                     }
-                    Ok(None) => return Err(general_failure("elect: observer lost")),
+                    Ok(None) => return Err(Failure::general("elect: observer lost")),
                     Err(stream_error) => break stream_error.into(),
                 }
             },
             Err(error) => error,
         };
         if !is_connection_lost(&last_error) {
-            return Err(Failure::rpc(&last_error));
+            return Err(last_error.into());
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -141,7 +132,7 @@ mod tests {
     fn only_connection_errors_are_retried() {
         let refused = Status::unknown("etcdserver: permission denied");
         assert!(!is_connection_lost(&refused.into()));
-        assert!(is_connection_lost(&Status::unavailable("it ends").into()));
+        assert!(is_connection_lost(&Status::unavailable("down").into()));
         let stream_error = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
         assert!(is_connection_lost(
             &Status::from_error(stream_error.into()).into()

@@ -11,10 +11,11 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use super::alarm;
-use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use super::{HiddenArgs, alarm};
+use crate::failure::{Failure, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context, Session, parse_int_flag};
 use crate::output::{HashKv, Health, Output, Status};
+use crate::range::key_request;
 
 /// Arguments of `endpoint`.
 #[derive(Debug, Args)]
@@ -29,15 +30,9 @@ pub(crate) struct Endpoint {
 #[derive(Debug, Subcommand)]
 enum EndpointCommand {
     /// Checks the healthiness of endpoints specified in `--endpoints` flag
-    Health {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Health(HiddenArgs),
     /// Prints out the status of endpoints specified in `--endpoints` flag
-    Status {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Status(HiddenArgs),
     /// Prints the KV history hash for each endpoint in --endpoints
     Hashkv {
         #[arg(hide = true)]
@@ -53,8 +48,8 @@ impl Endpoint {
         let session = context.open(CallTimeout::FromFlag).await?;
         let clients = clients(&session, self.cluster).await?;
         match self.command {
-            EndpointCommand::Health { .. } => health(&session, clients).await,
-            EndpointCommand::Status { .. } => status(&session, clients).await,
+            EndpointCommand::Health(_) => health(&session, clients).await,
+            EndpointCommand::Status(_) => status(&session, clients).await,
             EndpointCommand::Hashkv { rev, .. } => hash_kv(&session, clients, rev).await,
         }
     }
@@ -68,23 +63,16 @@ pub(super) async fn clients(session: &Session, cluster: bool) -> Result<Vec<Clie
             let error = describe_error(&error);
             let message =
                 format!("failed to fetch endpoints from etcd cluster member list: {error}");
-            Failure::new(Exit::General, message)
+            Failure::general(message)
         })?;
-        let urls = members
-            .members
-            .iter()
-            .flat_map(|member| &member.client_urls);
+        let urls = members.members.iter().flat_map(|it| &it.client_urls);
         let endpoints: Result<_, client::EndpointError> = urls.map(|url| url.parse()).collect();
         endpoints.map_err(Failure::arguments)?
     } else {
         session.client.endpoints().to_vec()
     };
-    let clients = endpoints
-        .into_iter()
-        .map(|endpoint| session.client.with_endpoint(endpoint));
-    clients
-        .collect::<Result<_, _>>()
-        .map_err(|error| Failure::rpc(&error))
+    let client = |endpoint| Ok(session.client.with_endpoint(endpoint)?);
+    endpoints.into_iter().map(client).collect()
 }
 
 pub(super) fn name(client: &Client) -> String {
@@ -100,7 +88,7 @@ async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
     let list = checks.join_all().await;
     session.printer.print(Output::Health(&list))?;
     if list.iter().any(|health| !health.error.is_empty()) {
-        return Err(Failure::new(Exit::General, "unhealthy cluster"));
+        return Err(Failure::general("unhealthy cluster"));
     }
     Ok(())
 }
@@ -109,11 +97,7 @@ async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
 /// as success, because that read also went through consensus.
 async fn check_health(client: &Client) -> Health {
     let start = Instant::now();
-    let request = pb::RangeRequest {
-        key: "health".into(),
-        ..pb::RangeRequest::default()
-    };
-    let result = client.range(request).await;
+    let result = client.range(key_request("health")).await;
     let took = duration::format(start.elapsed());
     let error = match result {
         Err(error) if error.code() != Code::PermissionDenied => describe_error(&error),
@@ -156,10 +140,7 @@ async fn status(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
         }
     }
     session.printer.print(Output::Status(&list))?;
-    if has_failed {
-        return Err(Failure::raw(Exit::General, String::new()));
-    }
-    Ok(())
+    Failure::silent_if(has_failed)
 }
 
 async fn hash_kv(session: &Session, clients: Vec<Client>, revision: i64) -> Result<(), Failure> {
@@ -171,7 +152,7 @@ async fn hash_kv(session: &Session, clients: Vec<Client>, revision: i64) -> Resu
             Ok(response) => list.push(HashKv { endpoint, response }),
             Err(error) => {
                 let message = report_failure("hash", &endpoint, &error);
-                failure = Some(Failure::new(Exit::General, message));
+                failure = Some(Failure::general(message));
             }
         }
     }

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::is_serializable;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, parse_int_flag};
 use crate::output::{Format, Output};
 use crate::range::key_range;
@@ -71,12 +71,11 @@ impl Get {
         let stream = self.stream;
         let request = self.request()?;
         let mut session = context.open(CallTimeout::FromFlag).await?;
-        let result = if stream {
-            session.client.range_stream(request).await
+        let response = if stream {
+            session.client.range_stream(request).await?
         } else {
-            session.client.range(request).await
+            session.client.range(request).await?
         };
-        let response = result.map_err(|error| Failure::rpc(&error))?;
 
         // Like etcdctl, check the output format only after the request has succeeded.
         if count_only && session.printer.format != Format::Fields {
@@ -143,12 +142,7 @@ fn sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
         "ASCEND" => SortOrder::Ascend,
         "DESCEND" => SortOrder::Descend,
         "" => SortOrder::None,
-        _ => {
-            return Err(Failure::new(
-                Exit::Feature,
-                format!("bad sort order {order}"),
-            ));
-        }
+        _ => return Err(Failure::feature(format!("bad sort order {order}"))),
     };
     let sort_target = match target.to_uppercase().as_str() {
         "CREATE" => SortTarget::Create,
@@ -156,12 +150,7 @@ fn sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
         "MODIFY" => SortTarget::Mod,
         "VALUE" => SortTarget::Value,
         "VERSION" => SortTarget::Version,
-        _ => {
-            return Err(Failure::new(
-                Exit::Feature,
-                format!("bad sort target {target}"),
-            ));
-        }
+        _ => return Err(Failure::feature(format!("bad sort target {target}"))),
     };
     if (sort_order, sort_target) == (SortOrder::Ascend, SortTarget::Key) {
         // Responses are already in ascending key order. Requesting that order explicitly would make
@@ -174,7 +163,7 @@ fn sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
 fn check_bounds(kind: &str, min: i64, max: i64) -> Result<(), Failure> {
     if max > 0 && min > max {
         let message = format!("getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})");
-        return Err(Failure::new(Exit::Feature, message));
+        return Err(Failure::feature(message));
     }
     Ok(())
 }

@@ -4,13 +4,14 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_etcd_cli::go::number::parse_int;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Streaming};
 
+use super::HiddenArgs;
 use crate::failure::{Exit, Failure, describe_error};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::{Format, Output};
@@ -18,15 +19,8 @@ use crate::output::{Format, Output};
 /// Delay between attempts to reconnect to a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Arguments of `lease`.
-#[derive(Debug, Args)]
-pub(crate) struct Lease {
-    #[command(subcommand)]
-    command: LeaseCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum LeaseCommand {
+pub(crate) enum Lease {
     /// Creates leases
     Grant {
         /// <ttl>
@@ -46,10 +40,7 @@ enum LeaseCommand {
         keys: bool,
     },
     /// List all active leases
-    List {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    List(HiddenArgs),
     /// Keeps leases alive (renew)
     KeepAlive {
         /// <leaseID>
@@ -62,12 +53,12 @@ enum LeaseCommand {
 
 impl Lease {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.command {
-            LeaseCommand::Grant { args } => grant(context, &args).await,
-            LeaseCommand::Revoke { args } => revoke(context, &args).await,
-            LeaseCommand::Timetolive { args, keys } => time_to_live(context, &args, keys).await,
-            LeaseCommand::List { .. } => list(context).await,
-            LeaseCommand::KeepAlive { args, once } => keep_alive(context, &args, once).await,
+        match self {
+            Self::Grant { args } => grant(context, &args).await,
+            Self::Revoke { args } => revoke(context, &args).await,
+            Self::Timetolive { args, keys } => time_to_live(context, &args, keys).await,
+            Self::List(_) => list(context).await,
+            Self::KeepAlive { args, once } => keep_alive(context, &args, once).await,
         }
     }
 }
@@ -99,24 +90,20 @@ async fn grant(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let result = session.client.lease_grant(request).await;
     let response = result.map_err(|error| {
         let error = describe_error(&error);
-        Failure::new(Exit::General, format!("failed to grant lease ({error})"))
+        Failure::general(format!("failed to grant lease ({error})"))
     })?;
     session.printer.print(Output::Grant(&response))
 }
 
 async fn revoke(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let id = lease_id(single_argument(
-        args,
-        "lease revoke command needs 1 argument",
-    )?)?;
+    let id = single_argument(args, "lease revoke command needs 1 argument")?;
+    let id = lease_id(id)?;
     let session = context.open(CallTimeout::FromFlag).await?;
-    let result = session
-        .client
-        .lease_revoke(pb::LeaseRevokeRequest { id })
-        .await;
+    let request = pb::LeaseRevokeRequest { id };
+    let result = session.client.lease_revoke(request).await;
     let response = result.map_err(|error| {
         let error = describe_error(&error);
-        Failure::new(Exit::General, format!("failed to revoke lease ({error})"))
+        Failure::general(format!("failed to revoke lease ({error})"))
     })?;
     session.printer.print(Output::Revoke(id, &response))
 }
@@ -133,19 +120,14 @@ async fn time_to_live(context: &Context, args: &[OsString], keys: bool) -> Resul
 
 async fn list(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::Unlimited).await?;
-    let response = session
-        .client
-        .lease_leases()
-        .await
-        .map_err(connection_failure)?;
+    let result = session.client.lease_leases().await;
+    let response = result.map_err(connection_failure)?;
     session.printer.print(Output::Leases(&response))
 }
 
 async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<(), Failure> {
-    let id = lease_id(single_argument(
-        args,
-        "lease keep-alive command needs lease ID as argument",
-    )?)?;
+    let id = single_argument(args, "lease keep-alive command needs lease ID as argument")?;
+    let id = lease_id(id)?;
     let session = context.open(CallTimeout::Unlimited).await?;
     if once {
         return keep_alive_once(&session, id).await;
@@ -156,7 +138,7 @@ async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<
     .await?;
     if session.printer.format == Format::Simple {
         let message = format!("lease {id:016x} expired or revoked.\n");
-        crate::output::write(message.as_bytes())?;
+        crate::output::write(message)?;
     }
     Ok(())
 }
@@ -183,13 +165,8 @@ impl KeepAliveStream {
     }
 
     async fn next_response(&mut self) -> Result<pb::LeaseKeepAliveResponse, ClientError> {
-        match self.responses.message().await {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => {
-                Err(tonic::Status::unavailable("the server closed the keep-alive stream").into())
-            }
-            Err(status) => Err(status.into()),
-        }
+        let closed = || tonic::Status::unavailable("the server closed the keep-alive stream");
+        Ok(self.responses.message().await?.ok_or_else(closed)?)
     }
 }
 

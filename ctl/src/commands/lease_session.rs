@@ -12,6 +12,7 @@ use super::lease;
 use crate::failure::Failure;
 use crate::globals::Session;
 use crate::output::Output;
+use crate::range::key_request;
 
 /// Listens for SIGINT and SIGTERM, which request a graceful shutdown.
 pub(super) struct ShutdownSignal([Signal; 2]);
@@ -35,8 +36,7 @@ impl ShutdownSignal {
 /// Grants a lease with a TTL of `ttl` seconds and returns its ID.
 pub(super) async fn grant(session: &Session, ttl: i64) -> Result<i64, Failure> {
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
-    let granted = session.client.lease_grant(request).await;
-    Ok(granted.map_err(|error| Failure::rpc(&error))?.id)
+    Ok(session.client.lease_grant(request).await?.id)
 }
 
 /// Keeps the lease alive, and returns when it has expired or been revoked.
@@ -52,20 +52,11 @@ pub(super) async fn print_key(
     key: Bytes,
     missing_error: &str,
 ) -> Result<(), Failure> {
-    let request = pb::RangeRequest {
-        key,
-        ..pb::RangeRequest::default()
-    };
-    let response = session.client.range(request).await;
-    let response = response.map_err(|error| Failure::rpc(&error))?;
+    let response = session.client.range(key_request(key)).await?;
     if response.kvs.is_empty() {
-        return Err(general_failure(missing_error));
+        return Err(Failure::general(missing_error));
     }
     session.printer.print(Output::Range(&response))
-}
-
-pub(super) fn general_failure(message: &str) -> Failure {
-    Failure::new(crate::failure::Exit::General, message)
 }
 
 pub(super) fn argument_bytes(argument: &OsStr) -> Bytes {

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 
-use super::lease_session::{self, ShutdownSignal, general_failure};
+use super::lease_session::{self, ShutdownSignal};
 use super::watch::describe_exit;
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, parse_int_flag};
@@ -32,15 +32,13 @@ impl Lock {
         let lease = lease_session::grant(&session, self.ttl).await?;
         let mut lease_lost = std::pin::pin!(lease_session::keep_alive(&session, lease));
         let lock = tokio::select! {
-            lock = session.client.lock(lease_session::argument_bytes(name), lease) => {
-                lock.map_err(|error| Failure::rpc(&error))?
-            }
-            () = shutdown.recv() => return Err(general_failure("context canceled")),
-            () = &mut lease_lost => return Err(general_failure("session expired")),
+            lock = session.client.lock(lease_session::argument_bytes(name), lease) => lock?,
+            () = shutdown.recv() => return Err(Failure::general("context canceled")),
+            () = &mut lease_lost => return Err(Failure::general("session expired")),
         };
         let unlock = async || {
-            let unlocked = session.client.unlock(lock.key.clone()).await;
-            unlocked.map(drop).map_err(|error| Failure::rpc(&error))
+            session.client.unlock(lock.key.clone()).await?;
+            Ok(())
         };
         if let Some((program, arguments)) = program.split_first() {
             let revision = lock.header.map_or(0, |header| header.revision);
@@ -69,7 +67,7 @@ impl Lock {
         lease_session::print_key(&session, lock.key.clone(), "lock lost on init").await?;
         tokio::select! {
             () = shutdown.recv() => unlock().await,
-            () = lease_lost => Err(general_failure("session expired")),
+            () = lease_lost => Err(Failure::general("session expired")),
         }
     }
 }

@@ -19,9 +19,9 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::event::EventType;
 use tokio::time::Instant;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, Destination, parse_int_flag};
-use crate::range::prefix_range;
+use crate::range::{continue_after, prefix_range, prefix_request};
 
 /// Number of keys per range request during the initial copy.
 const PAGE_KEYS: i64 = 1000;
@@ -136,29 +136,20 @@ struct Mirror {
 impl Mirror {
     /// Copies all keys under the prefix from one consistent revision, and returns that revision.
     async fn copy_all(&mut self) -> Result<i64, Failure> {
-        let (mut key, range_end) = prefix_range(self.prefix.clone());
-        let mut revision = 0;
+        let mut request = pb::RangeRequest {
+            limit: PAGE_KEYS,
+            ..prefix_request(&self.prefix)
+        };
         loop {
-            let page = pb::RangeRequest {
-                key: key.into(),
-                range_end: range_end.clone().into(),
-                limit: PAGE_KEYS,
-                revision,
-                ..pb::RangeRequest::default()
-            };
-            let page = self.source.range(page).await;
-            let page = page.map_err(|error| Failure::rpc(&error))?;
-            if revision == 0 {
-                revision = page.header.map_or(0, |header| header.revision);
-            }
-            let last = page.kvs.last().map(|kv| kv.key.to_vec());
+            let page = self.source.range(request.clone()).await?;
+            continue_after(&page, &mut request);
+            let is_last = !page.more || page.kvs.is_empty();
             for kv in page.kvs {
                 self.apply(vec![put(self.destination_key(&kv.key), kv.value)])
                     .await?;
             }
-            match last {
-                Some(last) if page.more => key = [last, vec![0]].concat(),
-                _ => return Ok(revision),
+            if is_last {
+                return Ok(request.revision);
             }
         }
     }
@@ -167,8 +158,9 @@ impl Mirror {
     /// transaction, unless they exceed `max_txn_ops`.
     async fn follow(&mut self, revision: i64) -> Result<(), Failure> {
         let (key, range_end) = prefix_range(self.prefix.clone());
-        let source = self.source.with_endpoints(self.source.endpoints().to_vec());
-        let source = source.map_err(|error| Failure::rpc(&error))?;
+        let source = self
+            .source
+            .with_endpoints(self.source.endpoints().to_vec())?;
         let mut watches = source.watches();
         watches
             .add(pb::WatchCreateRequest {
@@ -183,16 +175,16 @@ impl Mirror {
                 response = watches.next() => response,
                 () = tokio::time::sleep_until(self.next_report) => {
                     self.next_report = Instant::now() + REPORT_INTERVAL;
-                    crate::output::write(format!("{}\n", self.mirrored_count).as_bytes())?;
+                    crate::output::write(format!("{}\n", self.mirrored_count))?;
                     continue;
                 }
             };
-            let (_, response) = response.map_err(|error| Failure::rpc(&error))?;
+            let (_, response) = response?;
             if response.compact_revision != 0 {
-                return Err(Failure::new(Exit::General, COMPACTED));
+                return Err(Failure::general(COMPACTED));
             }
             if response.canceled {
-                return Err(Failure::new(Exit::General, response.cancel_reason));
+                return Err(Failure::general(response.cancel_reason));
             }
             let mut operations = Vec::new();
             let mut batch_revision = 0;
@@ -229,8 +221,8 @@ impl Mirror {
             success: operations,
             ..pb::TxnRequest::default()
         };
-        let result = self.destination.txn(txn).await;
-        result.map(drop).map_err(|error| Failure::rpc(&error))
+        self.destination.txn(txn).await?;
+        Ok(())
     }
 }
 

@@ -3,24 +3,17 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_etcd_cli::go::number::parse_uint;
 use quorate_proto::etcdserverpb as pb;
 
 use super::is_serializable;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, Session};
-use crate::output::{MemberChange, Output};
-
-/// Arguments of `member`.
-#[derive(Debug, Args)]
-pub(crate) struct Member {
-    #[command(subcommand)]
-    command: MemberCommand,
-}
+use crate::output::Output;
 
 #[derive(Debug, Subcommand)]
-enum MemberCommand {
+pub(crate) enum Member {
     /// Adds a member into the cluster
     Add {
         /// <memberName>
@@ -62,17 +55,17 @@ enum MemberCommand {
 
 impl Member {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.command {
-            MemberCommand::Add {
+        match self {
+            Self::Add {
                 args,
                 peer_urls,
                 learner,
             } => add(context, &args, &peer_urls, learner).await,
-            MemberCommand::Remove { args } => remove(context, &args).await,
-            MemberCommand::Update { args, peer_urls } => update(context, &args, &peer_urls).await,
-            MemberCommand::Promote { args } => promote(context, &args).await,
+            Self::Remove { args } => remove(context, &args).await,
+            Self::Update { args, peer_urls } => update(context, &args, &peer_urls).await,
+            Self::Promote { args } => promote(context, &args).await,
             // Like etcdctl, ignore extra arguments.
-            MemberCommand::List { consistency, .. } => list(context, &consistency).await,
+            Self::List { consistency, .. } => list(context, &consistency).await,
         }
     }
 }
@@ -89,57 +82,55 @@ async fn add(
         _ => return Err(Failure::arguments("too many arguments")),
     };
     let urls = parse_peer_urls(peer_urls)?;
-    check_urls(&urls)?;
+    // Validate the URLs before sending the request, as etcd's Go client does.
+    for url in &urls {
+        check_url(url).map_err(Failure::general)?;
+    }
     let session = context.open(CallTimeout::FromFlag).await?;
-    let result = session.client.member_add(urls, learner).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    let change = MemberChange::Added {
-        name: &name,
-        response: &response,
-    };
-    session.printer.print(Output::MemberChange(change))
+    let response = session.client.member_add(urls, learner).await?;
+    session.printer.print(Output::MemberAdded(&name, &response))
 }
 
 async fn remove(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let (id, session) = parse_id_and_open(context, args).await?;
-    let result = session.client.member_remove(id).await;
-    let response = &result.map_err(|error| Failure::rpc(&error))?;
-    let change = MemberChange::Removed { id, response };
-    session.printer.print(Output::MemberChange(change))
+    let id = parse_member_id(args)?;
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let reply = session.client.member_remove(id).await?;
+    print_change(&session, id, "removed from", reply.header, reply.members)
 }
 
 async fn update(context: &Context, args: &[OsString], peer_urls: &str) -> Result<(), Failure> {
     let id = parse_member_id(args)?;
     let urls = parse_peer_urls(peer_urls)?;
     let session = context.open(CallTimeout::FromFlag).await?;
-    let result = session.client.member_update(id, urls).await;
-    let response = &result.map_err(|error| Failure::rpc(&error))?;
-    let change = MemberChange::Updated { id, response };
-    session.printer.print(Output::MemberChange(change))
+    let reply = session.client.member_update(id, urls).await?;
+    print_change(&session, id, "updated in", reply.header, reply.members)
 }
 
 async fn promote(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let (id, session) = parse_id_and_open(context, args).await?;
-    let result = session.client.member_promote(id).await;
-    let response = &result.map_err(|error| Failure::rpc(&error))?;
-    let change = MemberChange::Promoted { id, response };
-    session.printer.print(Output::MemberChange(change))
+    let id = parse_member_id(args)?;
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let reply = session.client.member_promote(id).await?;
+    print_change(&session, id, "promoted in", reply.header, reply.members)
 }
 
 async fn list(context: &Context, consistency: &str) -> Result<(), Failure> {
     let linearizable = !is_serializable(consistency)?;
     let session = context.open(CallTimeout::FromFlag).await?;
-    let result = session.client.member_list(linearizable).await;
-    let response: pb::MemberListResponse = result.map_err(|error| Failure::rpc(&error))?;
+    let response = session.client.member_list(linearizable).await?;
     session.printer.print(Output::Members(&response))
 }
 
-async fn parse_id_and_open(
-    context: &Context,
-    args: &[OsString],
-) -> Result<(u64, Session), Failure> {
-    let id = parse_member_id(args)?;
-    Ok((id, context.open(CallTimeout::FromFlag).await?))
+fn print_change(
+    session: &Session,
+    id: u64,
+    verb: &str,
+    header: Option<pb::ResponseHeader>,
+    members: Vec<pb::Member>,
+) -> Result<(), Failure> {
+    let list = &pb::MemberListResponse { header, members };
+    session
+        .printer
+        .print(Output::MemberChanged { id, verb, list })
 }
 
 fn parse_member_id(args: &[OsString]) -> Result<u64, Failure> {
@@ -159,12 +150,6 @@ fn parse_peer_urls(text: &str) -> Result<Vec<String>, Failure> {
     Ok(text.split(',').map(str::to_owned).collect())
 }
 
-/// Validates peer URLs before the request is sent, as etcd's Go client does.
-fn check_urls(urls: &[String]) -> Result<(), Failure> {
-    let first_error = urls.iter().find_map(|url| check_url(url).err());
-    first_error.map_or(Ok(()), |message| Err(Failure::new(Exit::General, message)))
-}
-
 fn check_url(url: &str) -> Result<(), String> {
     let schemes = ["http://", "https://", "unix://", "unixs://"];
     let scheme = schemes.iter().find(|scheme| url.starts_with(**scheme));
@@ -176,11 +161,8 @@ fn check_url(url: &str) -> Result<(), String> {
     if scheme.starts_with("unix") {
         return Ok(());
     }
-    let (address, path) = url[scheme.len()..]
-        .split_once('/')
-        .map_or((&url[scheme.len()..], None), |(address, path)| {
-            (address, Some(path))
-        });
+    let rest = &url[scheme.len()..];
+    let address = rest.split('/').next().unwrap_or_default();
     if address
         .rsplit_once(':')
         .is_none_or(|(host, _)| host.ends_with(':'))
@@ -189,7 +171,7 @@ fn check_url(url: &str) -> Result<(), String> {
             "URL address does not have the form \"host:port\": {url}"
         ));
     }
-    if path.is_some() {
+    if address != rest {
         return Err(format!("URL must not contain a path: {url}"));
     }
     Ok(())

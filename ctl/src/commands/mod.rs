@@ -30,13 +30,21 @@ mod user;
 mod version;
 mod watch;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use quorate_etcd_cli::go::quote::quote;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::globals::Context;
+
+// The positional arguments of a command that takes none. As in etcdctl, such a command either
+// ignores them or rejects them with its own message. (A doc comment would become help text.)
+#[derive(Debug, Args)]
+pub(crate) struct HiddenArgs {
+    #[arg(hide = true)]
+    args: Vec<OsString>,
+}
 
 /// The top-level subcommands.
 #[derive(Debug, Subcommand)]
@@ -54,30 +62,30 @@ pub(crate) enum Command {
     /// Watches events stream on keys or prefixes
     Watch(watch::Watch),
     /// Lease related commands
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Lease(lease::Lease),
     /// Membership related commands
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Member(member::Member),
     /// Endpoint related commands
     #[command(infer_subcommands = true)]
     Endpoint(endpoint::Endpoint),
     /// Alarm related commands
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Alarm(alarm::Alarm),
     /// Defragments the storage of the etcd members with given endpoints
     Defrag(defrag::Defrag),
     /// Downgrade related commands
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Downgrade(downgrade::Downgrade),
     /// Enable, disable, or check authentication
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Auth(auth::Auth),
     /// User related commands
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     User(user::User),
     /// Role related commands
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Role(role::Role),
     /// Acquires a named lock
     Lock(lock::Lock),
@@ -88,19 +96,19 @@ pub(crate) enum Command {
     /// Transfers leadership to another etcd cluster member
     MoveLeader(move_leader::MoveLeader),
     /// Manages etcd node snapshots
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Snapshot(snapshot::Snapshot),
     /// Commands for checking properties of the etcd cluster
-    #[command(infer_subcommands = true)]
+    #[command(subcommand, infer_subcommands = true)]
     Check(check::Check),
     /// Generate completion script
     Completion(completion::Completion),
     /// Show the global command-line flags
-    Options(options::Options),
+    Options(HiddenArgs),
     /// Shows keys as a directory tree
     Tree(tree::Tree),
     /// Shows the clients that use the most CPU time on each member
-    Top(top::Top),
+    Top(HiddenArgs),
     /// Serves a web console for browsing keys and managing the cluster
     Ui(ui::Ui),
     /// Prints the version of etcdctl
@@ -140,7 +148,7 @@ impl Command {
             Self::Completion(completion) => completion.run(definition()),
             Self::Options(_) => options::run(&definition()),
             Self::Tree(tree) => tree.run(context).await,
-            Self::Top(top) => top.run(context).await,
+            Self::Top(_) => top::run(context).await,
             Self::Ui(ui) => ui.run(context).await,
             Self::Version => version::run(),
         }
@@ -160,7 +168,7 @@ fn is_serializable(consistency: &str) -> Result<bool, Failure> {
         other => {
             let other = quote(other.as_bytes());
             let message = format!("unknown consistency flag {other}");
-            Err(Failure::new(Exit::Feature, message))
+            Err(Failure::feature(message))
         }
     }
 }

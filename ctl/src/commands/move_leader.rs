@@ -26,19 +26,13 @@ impl MoveLeader {
         let to = parse_uint(target.as_bytes(), 16).map_err(Failure::arguments)?;
         let session = context.open(CallTimeout::FromFlag).await?;
         for endpoint in session.client.endpoints() {
-            let call = |error| Failure::rpc(&error);
-            let client = session
-                .client
-                .with_endpoint(endpoint.clone())
-                .map_err(call)?;
-            let status = client.status().await.map_err(call)?;
+            let client = session.client.with_endpoint(endpoint.clone())?;
+            let status = client.status().await?;
             let from = status.leader;
             if status.header.is_some_and(|header| header.member_id == from) {
-                let response = client.move_leader(to).await.map_err(call)?;
-                let response = &response;
-                return session
-                    .printer
-                    .print(Output::MoveLeader { from, to, response });
+                let response = &client.move_leader(to).await?;
+                let output = Output::MoveLeader { from, to, response };
+                return session.printer.print(output);
             }
         }
         let endpoints = session.client.endpoints().iter().map(ToString::to_string);

@@ -1,17 +1,6 @@
 //! The `options` command, which lists the global flags.
 
-use std::ffi::OsString;
-
-use clap::Args;
-
 use crate::failure::Failure;
-
-/// Arguments of `options`.
-#[derive(Debug, Args)]
-pub(crate) struct Options {
-    #[arg(hide = true)]
-    args: Vec<OsString>,
-}
 
 pub(super) fn run(definition: &clap::Command) -> Result<(), Failure> {
     let flags = definition
@@ -21,5 +10,5 @@ pub(super) fn run(definition: &clap::Command) -> Result<(), Failure> {
         .disable_help_flag(true)
         .help_template("The following options can be passed to any command:\n\n{options}\n")
         .args(flags.cloned());
-    crate::output::write(help.render_help().to_string().as_bytes())
+    crate::output::write(help.render_help().to_string())
 }

@@ -45,8 +45,7 @@ impl Put {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let request = self.request(Stdin::Value)?;
         let session = context.open(CallTimeout::FromFlag).await?;
-        let result = session.client.put(request).await;
-        let response = result.map_err(|error| Failure::rpc(&error))?;
+        let response = session.client.put(request).await?;
         session.printer.print(Output::Put(&response))
     }
 

@@ -7,21 +7,14 @@ use clap::{Args, Subcommand};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
 
-use super::lossy_string;
+use super::{HiddenArgs, lossy_string};
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::Output;
 use crate::range::{NO_END, prefix_end};
 
-/// Arguments of `role`.
-#[derive(Debug, Args)]
-pub(crate) struct Role {
-    #[command(subcommand)]
-    command: RoleCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum RoleCommand {
+pub(crate) enum Role {
     /// Adds a new role
     Add {
         /// <role name>
@@ -38,10 +31,7 @@ enum RoleCommand {
         args: Vec<OsString>,
     },
     /// Lists all roles
-    List {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    List(HiddenArgs),
     /// Grants a key to a role
     GrantPermission {
         /// <role name> <permission type> <key> [endkey]
@@ -60,7 +50,7 @@ enum RoleCommand {
 
 /// Flags that extend a permission from one key to a range.
 #[derive(Clone, Copy, Debug, Args)]
-struct Keys {
+pub(crate) struct Keys {
     /// Match all keys that have the given key as a prefix
     #[arg(long)]
     prefix: bool,
@@ -71,17 +61,17 @@ struct Keys {
 
 impl Role {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.command {
-            RoleCommand::Add { args } => add(context, &args).await,
-            RoleCommand::Delete { args } => delete(context, &args).await,
-            RoleCommand::Get { args } => {
+        match self {
+            Self::Add { args } => add(context, &args).await,
+            Self::Delete { args } => delete(context, &args).await,
+            Self::Get { args } => {
                 let name = one_role(&args, "get")?;
                 let session = context.open(CallTimeout::Unlimited).await?;
                 show(&session, name).await
             }
-            RoleCommand::List { args } => list(context, &args).await,
-            RoleCommand::GrantPermission { args, keys } => grant(context, &args, keys).await,
-            RoleCommand::RevokePermission { args, keys } => revoke(context, &args, keys).await,
+            Self::List(hidden) => list(context, &hidden.args).await,
+            Self::GrantPermission { args, keys } => grant(context, &args, keys).await,
+            Self::RevokePermission { args, keys } => revoke(context, &args, keys).await,
         }
     }
 }
@@ -89,8 +79,7 @@ impl Role {
 /// Prints a role's permissions.
 pub(super) async fn show(session: &Session, role: String) -> Result<(), Failure> {
     let request = pb::AuthRoleGetRequest { role: role.clone() };
-    let result = session.client.role_get(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
+    let response = session.client.role_get(request).await?;
     session.printer.print(Output::Role(&role, &response))
 }
 
@@ -108,16 +97,9 @@ async fn add(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let name = one_role(args, "add")?;
     let session = context.open(CallTimeout::Unlimited).await?;
     let message = format!("Role {name} created");
-    let result = session
-        .client
-        .role_add(pb::AuthRoleAddRequest { name })
-        .await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    let header = &response.header;
-    session.printer.print(Output::Confirmation {
-        message: &message,
-        header,
-    })
+    let request = pb::AuthRoleAddRequest { name };
+    let response = session.client.role_add(request).await?;
+    session.printer.confirm(&message, &response.header)
 }
 
 async fn delete(context: &Context, args: &[OsString]) -> Result<(), Failure> {
@@ -125,13 +107,8 @@ async fn delete(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let session = context.open(CallTimeout::Unlimited).await?;
     let message = format!("Role {role} deleted");
     let request = pb::AuthRoleDeleteRequest { role };
-    let result = session.client.role_delete(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    let header = &response.header;
-    session.printer.print(Output::Confirmation {
-        message: &message,
-        header,
-    })
+    let response = session.client.role_delete(request).await?;
+    session.printer.confirm(&message, &response.header)
 }
 
 async fn list(context: &Context, args: &[OsString]) -> Result<(), Failure> {
@@ -141,8 +118,7 @@ async fn list(context: &Context, args: &[OsString]) -> Result<(), Failure> {
         ));
     }
     let session = context.open(CallTimeout::Unlimited).await?;
-    let result = session.client.role_list(pb::AuthRoleListRequest {}).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
+    let response = session.client.role_list(pb::AuthRoleListRequest {}).await?;
     session.printer.print(Output::Roles(&response))
 }
 
@@ -169,13 +145,8 @@ async fn grant(context: &Context, args: &[OsString], keys: Keys) -> Result<(), F
             range_end: range_end.into(),
         }),
     };
-    let result = session.client.role_grant_permission(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    let header = &response.header;
-    session.printer.print(Output::Confirmation {
-        message: &message,
-        header,
-    })
+    let response = session.client.role_grant_permission(request).await?;
+    session.printer.confirm(&message, &response.header)
 }
 
 async fn revoke(context: &Context, args: &[OsString], keys: Keys) -> Result<(), Failure> {
@@ -199,13 +170,8 @@ async fn revoke(context: &Context, args: &[OsString], keys: Keys) -> Result<(), 
         key: first.into(),
         range_end: range_end.into(),
     };
-    let result = session.client.role_revoke_permission(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    let header = &response.header;
-    session.printer.print(Output::Confirmation {
-        message: &message,
-        header,
-    })
+    let response = session.client.role_revoke_permission(request).await?;
+    session.printer.confirm(&message, &response.header)
 }
 
 impl Keys {

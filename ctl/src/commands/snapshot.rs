@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clap::{Args, Subcommand};
-use quorate_etcd_cli::go::duration;
+use clap::Subcommand;
+use quorate_etcd_cli::go::{duration, os_error};
 use quorate_etcd_cli::table::size;
-use quorate_net::client::Client;
+use quorate_net::client::{Client, ClientError};
 
 use crate::cobra::NAME;
 use crate::failure::{Exit, Failure, describe_error, log_fields, log_line};
@@ -38,15 +38,8 @@ const QUORATEUTL: &str = "quorateutl";
 /// Interval between progress log lines during a download.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Arguments of `snapshot`.
-#[derive(Debug, Args)]
-pub(crate) struct Snapshot {
-    #[command(subcommand)]
-    command: SnapshotCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum SnapshotCommand {
+pub(crate) enum Snapshot {
     /// Stores an etcd node backend snapshot to a given file
     Save {
         /// <filename>
@@ -69,10 +62,10 @@ enum SnapshotCommand {
 impl Snapshot {
     /// Downloads and saves a snapshot, or runs `quorateutl` for `restore` and `status`.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let args = match &self.command {
-            SnapshotCommand::Save { args } => args,
-            SnapshotCommand::Restore { args } => return Err(exec_quorateutl("restore", args)),
-            SnapshotCommand::Status { args } => return Err(exec_quorateutl("status", args)),
+        let args = match &self {
+            Self::Save { args } => args,
+            Self::Restore { args } => return Err(exec_quorateutl("restore", args)),
+            Self::Status { args } => return Err(exec_quorateutl("status", args)),
         };
         let [file] = args.as_slice() else {
             return Err(Failure::arguments(
@@ -95,7 +88,7 @@ impl Snapshot {
         if !version.is_empty() {
             summary += &format!("Server version {version}\n");
         }
-        write(summary.as_bytes())
+        write(summary)
     }
 }
 
@@ -110,19 +103,15 @@ fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
             .args(args)
             .exec();
         if error.kind() != io::ErrorKind::NotFound {
-            let message = format!(
-                "could not run {}: {}",
-                tool.display(),
-                go_error_text(&error)
-            );
-            return Failure::new(Exit::General, message);
+            let message = format!("could not run {}: {}", tool.display(), os_error(&error));
+            return Failure::general(message);
         }
     }
     let message = format!(
         "snapshot {command} requires {QUORATEUTL}; install it in the same directory as {} or on the PATH",
         NAME
     );
-    Failure::new(Exit::General, message)
+    Failure::general(message)
 }
 
 /// Streams the snapshot into `part`. Returns the synced file and the storage version that the
@@ -139,16 +128,12 @@ async fn fetch(client: &Client, mut part: PartialFile) -> Result<(PartialFile, S
             )));
         }
     };
-    let failed = |error: &_| interrupted(describe_error(error));
-    let mut blobs = client.snapshot().await.map_err(|error| failed(&error))?;
+    let failed = |error: ClientError| interrupted(describe_error(&error));
+    let mut blobs = client.snapshot().await.map_err(failed)?;
     log_line("info", "fetching snapshot", "endpoint", &endpoint);
     let mut version = String::new();
     let mut last_report = start;
-    while let Some(message) = blobs
-        .message()
-        .await
-        .map_err(|status| failed(&status.into()))?
-    {
+    while let Some(message) = blobs.message().await.map_err(|it| failed(it.into()))? {
         part.write(&message.blob)?;
         version = message.version;
         if last_report.elapsed() >= PROGRESS_INTERVAL {
@@ -198,7 +183,7 @@ impl PartialFile {
             .open(&part);
         let display_path = part.display().to_string();
         let file = file.map_err(|error| {
-            let reason = go_error_text(&error);
+            let reason = os_error(&error);
             interrupted(format!(
                 "could not open {display_path} (open {display_path}: {reason})"
             ))
@@ -233,7 +218,7 @@ impl PartialFile {
     fn rename_to(self, path: &Path) -> Result<(), Failure> {
         let (part, name) = (self.path.display(), path.display());
         std::fs::rename(&self.path, path).map_err(|error| {
-            let reason = go_error_text(&error);
+            let reason = os_error(&error);
             interrupted(format!(
                 "could not rename {part} to {name} (rename {part} {name}: {reason})"
             ))
@@ -247,7 +232,7 @@ impl PartialFile {
     }
 
     fn io_failure(&self, operation: &str, error: &io::Error) -> Failure {
-        let (path, reason) = (self.path.display(), go_error_text(error));
+        let (path, reason) = (self.path.display(), os_error(error));
         interrupted(format!("{operation} {path}: {reason}"))
     }
 }
@@ -257,13 +242,4 @@ impl Drop for PartialFile {
         // After a successful rename the path does not exist, so ignore the error.
         let _ = std::fs::remove_file(&self.path);
     }
-}
-
-/// Formats an OS error as Go does: with a lowercase first letter and without the errno.
-fn go_error_text(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let mut characters = text.chars();
-    let first = characters.next().map(|first| first.to_ascii_lowercase());
-    first.into_iter().chain(characters).collect()
 }

@@ -1,16 +1,12 @@
 //! The `top` command, which lists the clients that use the most CPU time on each member.
 
-use std::ffi::OsString;
-
-use clap::Args;
 use futures_util::future::join_all;
 use quorate_etcd_cli::table::{draw, size};
 use serde::Serialize;
 
-use super::check::{ClientUsage, Metrics, largest_clients, members};
-use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use super::check::{ClientUsage, Metrics, by_cpu_usage, members};
+use crate::failure::{Failure, describe_error, print_stderr};
 use crate::globals::{CallTimeout, Context};
-use crate::output::{Format, write};
 
 const COLUMNS: &[&str] = &[
     "MEMBER",
@@ -21,13 +17,6 @@ const COLUMNS: &[&str] = &[
     "SENT/S",
 ];
 
-/// Arguments of `top`.
-#[derive(Debug, Args)]
-pub(crate) struct Top {
-    #[arg(hide = true)]
-    args: Vec<OsString>,
-}
-
 /// The per-client usage that one member reports in its metrics.
 #[derive(Debug, Serialize)]
 struct MemberClients {
@@ -35,45 +24,33 @@ struct MemberClients {
     clients: Vec<ClientUsage>,
 }
 
-impl Top {
-    /// Queries all members concurrently. Unreachable members are reported on stderr and make the
-    /// command fail, after the other members have been printed.
-    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let session = context.open(CallTimeout::FromFlag).await?;
-        let members = members(&session.client).await?;
-        let scrapes = join_all(members.iter().map(async |member| {
-            let client = member.client.as_ref().map_err(Clone::clone)?;
-            client
-                .metrics()
-                .await
-                .map_err(|error| describe_error(&error))
-        }));
-        let (mut reports, mut is_complete) = (Vec::new(), true);
-        for (member, metrics) in members.iter().zip(scrapes.await) {
-            let member = member.name.escape_debug().to_string();
-            match metrics {
-                Ok(metrics) => reports.push(MemberClients {
-                    member,
-                    clients: largest_clients(&Metrics(&metrics)),
-                }),
-                Err(error) => {
-                    print_stderr(format_args!("{member}: {}", error.escape_debug()));
-                    is_complete = false;
-                }
+/// Queries all members concurrently. Unreachable members are reported on stderr and make the
+/// command fail, after the other members have been printed.
+pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let members = members(&session.client).await?;
+    let scrapes = join_all(members.iter().map(async |member| {
+        let client = member.client.as_ref().map_err(Clone::clone)?;
+        let metrics = client.metrics().await;
+        metrics.map_err(|error| describe_error(&error))
+    }));
+    let (mut reports, mut is_complete) = (Vec::new(), true);
+    for (member, metrics) in members.iter().zip(scrapes.await) {
+        let member = member.name.escape_debug().to_string();
+        match metrics {
+            Ok(metrics) => reports.push(MemberClients {
+                member,
+                clients: by_cpu_usage(&Metrics(&metrics)),
+            }),
+            Err(error) => {
+                print_stderr(format_args!("{member}: {}", error.escape_debug()));
+                is_complete = false;
             }
         }
-        let text = match session.printer.format {
-            Format::Json => {
-                serde_json::to_string(&reports).expect("the report is serializable as JSON") + "\n"
-            }
-            _ => draw(COLUMNS, &rows(&reports)),
-        };
-        write(text.as_bytes())?;
-        if !is_complete {
-            return Err(Failure::raw(Exit::General, String::new()));
-        }
-        Ok(())
     }
+    let table = || draw(COLUMNS, &rows(&reports));
+    session.printer.report(&reports, table)?;
+    Failure::silent_if(!is_complete)
 }
 
 fn rows(reports: &[MemberClients]) -> Vec<Vec<String>> {
@@ -81,7 +58,7 @@ fn rows(reports: &[MemberClients]) -> Vec<Vec<String>> {
         vec![
             member.to_owned(),
             client.name().escape_debug().to_string(),
-            format!("{:.1}%", client.processor * 100.0),
+            format!("{:.1}%", client.cpu * 100.0),
             format!("{:.1}", client.requests),
             size(client.received_bytes as u64),
             size(client.sent_bytes as u64),

@@ -65,21 +65,17 @@ impl Tree {
             return Err(Failure::arguments("--separator must not be empty"));
         }
         let session = context.open(CallTimeout::FromFlag).await?;
-        let failed = |error: ClientError| Failure::rpc(&error);
-        let prefix = self
-            .args
-            .first()
-            .map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec());
-        let all = counts(&session.client, std::slice::from_ref(&prefix), self.rev).await;
-        let count = all.map_err(failed)?.first().copied().unwrap_or_default();
+        let client = &session.client;
+        let prefix = self.args.first().map(|prefix| prefix.as_bytes().to_vec());
+        let prefix = prefix.unwrap_or_default();
+        let all = counts(client, std::slice::from_ref(&prefix), self.rev).await?;
+        let count = all.first().copied().unwrap_or_default();
         let line = format!("{} ({count})\n", escape_for_terminal(&prefix, b"."));
-        crate::output::write(line.as_bytes())?;
+        crate::output::write(line)?;
 
         let mut revision = self.rev;
-        let root = self
-            .read_directory(&session.client, prefix, String::new(), &mut revision)
-            .await;
-        let mut directories = vec![root.map_err(failed)?];
+        let root = self.read_directory(client, prefix, String::new(), &mut revision);
+        let mut directories = vec![root.await?];
         while let Some(directory) = directories.last_mut() {
             let Some(row) = directory.rows.next() else {
                 if let Some(omitted) = &directory.omitted {
@@ -89,7 +85,7 @@ impl Tree {
                         }
                         Omitted::Unknown => format!("{}└── … more\n", directory.indent),
                     };
-                    crate::output::write(line.as_bytes())?;
+                    crate::output::write(line)?;
                 }
                 directories.pop();
                 continue;
@@ -109,7 +105,7 @@ impl Tree {
                 write!(line, " ({count})").expect("writing to a String cannot fail");
             }
             line.push('\n');
-            crate::output::write(line.as_bytes())?;
+            crate::output::write(line)?;
             let expands = self.depth <= 0 || (directories.len() as i64) < self.depth;
             if row.count.is_some() && expands {
                 let directory = directories
@@ -117,10 +113,8 @@ impl Tree {
                     .expect("the current directory is on the stack");
                 let prefix = [&directory.prefix[..], &row.entry].concat();
                 let indent = format!("{}{child_indent}", directory.indent);
-                let opened = self
-                    .read_directory(&session.client, prefix, indent, &mut revision)
-                    .await;
-                directories.push(opened.map_err(failed)?);
+                let opened = self.read_directory(client, prefix, indent, &mut revision);
+                directories.push(opened.await?);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use super::lease_session::ShutdownSignal;
 use crate::console::{About, Console, ListenOptions};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
 
 /// Flags of `ui`.
@@ -61,12 +61,9 @@ impl Ui {
             is_read_only: self.read_only,
             separator: self.separator,
         };
-        let listener = TcpListener::bind(address).await.map_err(|error| {
-            Failure::new(
-                Exit::General,
-                format!("cannot listen on {address}: {error}"),
-            )
-        })?;
+        let listener = TcpListener::bind(address)
+            .await
+            .map_err(|error| Failure::general(format!("cannot listen on {address}: {error}")))?;
         let address = listener.local_addr()?;
         let access = ListenOptions {
             tls,
@@ -80,7 +77,7 @@ impl Ui {
             "http"
         };
         let url = format!("{scheme}://{address}/{}/", console.token());
-        crate::output::write(format!("{url}\n").as_bytes())?;
+        crate::output::write(format!("{url}\n"))?;
         crate::failure::print_stderr(
             "Open this URL in a browser. Anyone who has the URL can use the console. Press Ctrl-C \
              to stop.",

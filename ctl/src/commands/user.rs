@@ -7,21 +7,14 @@ use quorate_etcd_cli::go::number::parse_bool;
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{lossy_string, role};
+use super::{HiddenArgs, lossy_string, role};
 use crate::failure::Failure;
-use crate::globals::{CallTimeout, Context, Session};
+use crate::globals::{CallTimeout, Context};
 use crate::output::{self, Output};
 use crate::password;
 
-/// Arguments of `user`.
-#[derive(Debug, Args)]
-pub(crate) struct User {
-    #[command(subcommand)]
-    command: UserCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum UserCommand {
+pub(crate) enum User {
     /// Adds a new user
     Add(Add),
     /// Deletes a user
@@ -38,10 +31,7 @@ enum UserCommand {
         detail: bool,
     },
     /// Lists all users
-    List {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    List(HiddenArgs),
     /// Changes password of user
     Passwd {
         /// <user name>
@@ -64,7 +54,7 @@ enum UserCommand {
 }
 
 #[derive(Debug, Args)]
-struct Add {
+pub(crate) struct Add {
     /// <user name or user:password>
     args: Vec<OsString>,
     /// Prompt for the password; with --interactive=false, read it from stdin
@@ -81,14 +71,14 @@ struct Add {
 
 impl User {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.command {
-            UserCommand::Add(add) => add.run(context).await,
-            UserCommand::Delete { args } => delete(context, &args).await,
-            UserCommand::Get { args, detail } => get(context, &args, detail).await,
-            UserCommand::List { args } => list(context, &args).await,
-            UserCommand::Passwd { args, interactive } => passwd(context, &args, interactive).await,
-            UserCommand::GrantRole { args } => grant_role(context, &args).await,
-            UserCommand::RevokeRole { args } => revoke_role(context, &args).await,
+        match self {
+            Self::Add(add) => add.run(context).await,
+            Self::Delete { args } => delete(context, &args).await,
+            Self::Get { args, detail } => get(context, &args, detail).await,
+            Self::List(hidden) => list(context, &hidden.args).await,
+            Self::Passwd { args, interactive } => passwd(context, &args, interactive).await,
+            Self::GrantRole { args } => grant_role(context, &args).await,
+            Self::RevokeRole { args } => revoke_role(context, &args).await,
         }
     }
 }
@@ -118,9 +108,8 @@ impl Add {
         let session = context.open(CallTimeout::Unlimited).await?;
         let request = self.request(argument)?;
         let message = format!("User {} created", request.name);
-        let result = session.client.user_add(request).await;
-        let response = result.map_err(|error| Failure::rpc(&error))?;
-        print_confirmation(&session, &message, &response.header)
+        let response = session.client.user_add(request).await?;
+        session.printer.confirm(&message, &response.header)
     }
 
     /// Builds the request. The password is taken from `--new-user-password`, else from a
@@ -150,38 +139,24 @@ impl Add {
     }
 }
 
-fn print_confirmation(
-    session: &Session,
-    message: &str,
-    header: &Option<pb::ResponseHeader>,
-) -> Result<(), Failure> {
-    session
-        .printer
-        .print(Output::Confirmation { message, header })
-}
-
 async fn delete(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let name = one_user(args, "delete")?;
     let session = context.open(CallTimeout::Unlimited).await?;
     let message = format!("User {name} deleted");
-    let result = session
-        .client
-        .user_delete(pb::AuthUserDeleteRequest { name })
-        .await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    print_confirmation(&session, &message, &response.header)
+    let request = pb::AuthUserDeleteRequest { name };
+    let response = session.client.user_delete(request).await?;
+    session.printer.confirm(&message, &response.header)
 }
 
 async fn get(context: &Context, args: &[OsString], detail: bool) -> Result<(), Failure> {
     let name = one_user(args, "get")?;
     let session = context.open(CallTimeout::Unlimited).await?;
     let request = pb::AuthUserGetRequest { name: name.clone() };
-    let result = session.client.user_get(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
+    let response = session.client.user_get(request).await?;
     if !detail {
         return session.printer.print(Output::User(&name, &response));
     }
-    output::write(format!("User: {name}\n").as_bytes())?;
+    output::write(format!("User: {name}\n"))?;
     for name in response.roles {
         output::write(b"\n")?;
         role::show(&session, name).await?;
@@ -196,8 +171,7 @@ async fn list(context: &Context, args: &[OsString]) -> Result<(), Failure> {
         ));
     }
     let session = context.open(CallTimeout::Unlimited).await?;
-    let result = session.client.user_list(pb::AuthUserListRequest {}).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
+    let response = session.client.user_list(pb::AuthUserListRequest {}).await?;
     session.printer.print(Output::Users(&response))
 }
 
@@ -210,9 +184,10 @@ async fn passwd(context: &Context, args: &[OsString], interactive: bool) -> Resu
         password,
         ..pb::AuthUserChangePasswordRequest::default()
     };
-    let result = session.client.user_change_password(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    print_confirmation(&session, "Password updated", &response.header)
+    let response = session.client.user_change_password(request).await?;
+    session
+        .printer
+        .confirm("Password updated", &response.header)
 }
 
 async fn grant_role(context: &Context, args: &[OsString]) -> Result<(), Failure> {
@@ -220,9 +195,8 @@ async fn grant_role(context: &Context, args: &[OsString]) -> Result<(), Failure>
     let session = context.open(CallTimeout::Unlimited).await?;
     let message = format!("Role {role} is granted to user {user}");
     let request = pb::AuthUserGrantRoleRequest { user, role };
-    let result = session.client.user_grant_role(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    print_confirmation(&session, &message, &response.header)
+    let response = session.client.user_grant_role(request).await?;
+    session.printer.confirm(&message, &response.header)
 }
 
 async fn revoke_role(context: &Context, args: &[OsString]) -> Result<(), Failure> {
@@ -230,7 +204,6 @@ async fn revoke_role(context: &Context, args: &[OsString]) -> Result<(), Failure
     let session = context.open(CallTimeout::Unlimited).await?;
     let message = format!("Role {role} is revoked from user {name}");
     let request = pb::AuthUserRevokeRoleRequest { name, role };
-    let result = session.client.user_revoke_role(request).await;
-    let response = result.map_err(|error| Failure::rpc(&error))?;
-    print_confirmation(&session, &message, &response.header)
+    let response = session.client.user_revoke_role(request).await?;
+    session.printer.confirm(&message, &response.header)
 }

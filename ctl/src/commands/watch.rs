@@ -177,18 +177,14 @@ async fn next_response(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchRespo
     match watches.next().await {
         Ok((numbers, response)) => {
             if response.canceled {
-                print_stderr(format_args!(
-                    "watch was canceled ({})",
-                    cancel_reason(&response)
-                ));
+                let reason = cancel_reason(&response);
+                print_stderr(format_args!("watch was canceled ({reason})"));
             }
             (numbers, response)
         }
         Err(error) => {
-            print_stderr(format_args!(
-                "watch was canceled ({})",
-                describe_error(&error)
-            ));
+            let reason = describe_error(&error);
+            print_stderr(format_args!("watch was canceled ({reason})"));
             let response = pb::WatchResponse {
                 header: Some(pb::ResponseHeader::default()),
                 canceled: true,
@@ -222,7 +218,7 @@ fn print(printer: &Printer, response: &pb::WatchResponse) -> Result<(), Failure>
         && response.compact_revision == 0
         && revision != 0;
     if is_progress {
-        crate::output::write(format!("progress notify: {revision}\n").as_bytes())?;
+        crate::output::write(format!("progress notify: {revision}\n"))?;
     }
     printer.print(Output::Watch(response))
 }

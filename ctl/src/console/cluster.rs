@@ -97,10 +97,7 @@ impl MemberClients {
             .map(|member| self.member_status(client, member));
         let mut members = futures_util::future::join_all(members).await;
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        let request = pb::AlarmRequest {
-            action: AlarmAction::Get.into(),
-            ..pb::AlarmRequest::default()
-        };
+        let request = pb::AlarmRequest::default();
         // Ignore errors: a user who may not list alarms still sees them in each member's status.
         let alarms = client.alarm(request).await.map(|response| response.alarms);
         let alarms = alarms.unwrap_or_default().into_iter().map(|alarm| Alarm {
@@ -249,16 +246,13 @@ pub(crate) async fn maintain(
             members.client(&leader)?.move_leader(target).await?;
         }
         Maintenance::Disarm => {
-            let request = |action: AlarmAction, alarm: &pb::AlarmMember| pb::AlarmRequest {
-                action: action.into(),
-                member_id: alarm.member_id,
-                alarm: alarm.alarm,
-            };
-            let all = request(AlarmAction::Get, &pb::AlarmMember::default());
-            for alarm in client.alarm(all).await?.alarms {
-                client
-                    .alarm(request(AlarmAction::Deactivate, &alarm))
-                    .await?;
+            for alarm in client.alarm(pb::AlarmRequest::default()).await?.alarms {
+                let request = pb::AlarmRequest {
+                    action: AlarmAction::Deactivate.into(),
+                    member_id: alarm.member_id,
+                    alarm: alarm.alarm,
+                };
+                client.alarm(request).await?;
             }
         }
     }

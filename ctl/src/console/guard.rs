@@ -154,16 +154,9 @@ mod tests {
         let guard = Guard::new(false, true, vec!["box.example".to_owned()]);
         let path = format!("/{}/", guard.token());
         let request = |host: &str, origin: Option<&str>| {
-            let origin = origin.map(|origin| (header::ORIGIN, origin));
-            let host = (header::HOST, host);
-            authorize(
-                &guard,
-                &path,
-                &[Some(host), origin]
-                    .into_iter()
-                    .flatten()
-                    .collect::<Vec<_>>(),
-            )
+            let mut headers = vec![(header::HOST, host)];
+            headers.extend(origin.map(|origin| (header::ORIGIN, origin)));
+            authorize(&guard, &path, &headers)
         };
         for host in ["127.0.0.1:1", "localhost:1", "[::1]:1", "box.example:1"] {
             request(host, None).expect(host);

@@ -20,10 +20,10 @@ use saphyr::{LoadableYamlNode as _, Scalar, Yaml};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::directory::{range_end, range_start};
 use super::keys::{Change, ChangeResponse, KeyVersion, apply_changes};
 use super::octets::Octets;
 use super::response::{ApiError, Body, BodySender, StreamClosed, stream};
+use crate::range::{continue_after, key_request, prefix_request, read_batch};
 
 /// Number of keys per range request during an export.
 const EXPORT_PAGE_KEYS: i64 = 500;
@@ -62,11 +62,9 @@ async fn write_export(
     sender: &BodySender,
 ) -> Result<(), StreamClosed> {
     let mut request = pb::RangeRequest {
-        key: range_start(prefix).into(),
-        range_end: range_end(prefix).into(),
         limit: EXPORT_PAGE_KEYS,
         revision,
-        ..pb::RangeRequest::default()
+        ..prefix_request(prefix)
     };
     let mut is_first = true;
     loop {
@@ -77,14 +75,7 @@ async fn write_export(
                 return Err(StreamClosed);
             }
         };
-        request.revision =
-            page.header
-                .map_or(0, |header| header.revision)
-                .min(if request.revision == 0 {
-                    i64::MAX
-                } else {
-                    request.revision
-                });
+        continue_after(&page, &mut request);
         let mut text = String::new();
         for kv in &page.kvs {
             text += &entry_text(&kv.key, &kv.value, format, is_first);
@@ -98,11 +89,6 @@ async fn write_export(
             };
             return sender.send(text.into()).await;
         }
-        let last = page
-            .kvs
-            .last()
-            .expect("a response with `more` set contains keys");
-        request.key = [&last.key[..], &[0]].concat().into();
         sender.send(text.into()).await?;
     }
 }
@@ -205,24 +191,9 @@ pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Pr
     let entries = parse(&file.text).map_err(ApiError::bad_request)?;
     let mut changes = Vec::with_capacity(entries.len());
     for batch in entries.chunks(TXN_OPERATIONS_MAX) {
-        let read = |entry: &Entry| pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
-                key: entry.key.clone().into(),
-                ..pb::RangeRequest::default()
-            })),
-        };
-        let request = pb::TxnRequest {
-            success: batch.iter().map(read).collect(),
-            ..pb::TxnRequest::default()
-        };
-        let txn = client.txn(request).await?;
-        for (entry, response) in batch.iter().zip(txn.responses) {
-            let before = match response.response {
-                Some(pb::response_op::Response::ResponseRange(range)) => {
-                    range.kvs.into_iter().next()
-                }
-                _ => None,
-            };
+        let reads = batch.iter().map(|entry| key_request(entry.key.clone()));
+        for (entry, response) in batch.iter().zip(read_batch(client, reads).await?) {
+            let before = response.kvs.into_iter().next();
             changes.push(PreviewedChange {
                 key: Octets(entry.key.clone()),
                 value: Octets(entry.value.clone()),

@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use quorate_net::client::{Client, ClientError};
+use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{KeyVersion, format_lease_id, parse_lease_id};
 use super::octets::Octets;
 use super::response::ApiError;
+use crate::range::key_request;
 
 /// Maximum number of leases whose details are fetched.
 const LEASES_MAX: usize = 2000;
@@ -83,13 +84,7 @@ pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Le
             .cloned()
     });
     let candidates: Vec<_> = candidates.collect();
-    let read = async |key| {
-        let request = pb::RangeRequest {
-            key,
-            ..pb::RangeRequest::default()
-        };
-        Ok::<_, ClientError>(client.range(request).await?.kvs)
-    };
+    let read = async |key| client.range(key_request(key)).await.map(|found| found.kvs);
     let candidates = stream::iter(candidates)
         .map(read)
         .buffered(CONCURRENT_REQUESTS);

@@ -16,6 +16,8 @@ mod guard;
 mod import_export;
 mod keys;
 mod leases;
+#[cfg(test)]
+mod mock_kv;
 mod octets;
 mod response;
 mod streams;

@@ -65,13 +65,7 @@ pub(crate) fn json(value: &impl Serialize) -> Response<Body> {
 /// Converts an error to a response with the body `{"error": message}`, which the browser app
 /// expects.
 pub(crate) fn error_response(error: &ApiError) -> Response<Body> {
-    #[derive(Serialize)]
-    struct ErrorBody<'r> {
-        error: &'r str,
-    }
-    let mut response = json(&ErrorBody {
-        error: &error.message,
-    });
+    let mut response = json(&serde_json::json!({ "error": error.message }));
     *response.status_mut() = error.status;
     response
 }

@@ -7,10 +7,10 @@ use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
-use super::directory::{range_end, range_start};
 use super::keys::{KeyVersion, event_version};
 use super::octets::Octets;
 use super::response::{Body, BodySender, StreamClosed, stream};
+use crate::range::{NO_END, key_request, prefix_end, range_start};
 
 /// Number of keys per range request during a search. etcd counts all remaining keys on every
 /// request, so smaller pages would be slower.
@@ -65,10 +65,7 @@ pub(crate) fn watch(client: Arc<Client>, request: WatchRequest) -> Body {
 }
 
 async fn stream_changes(client: &Client, prefix: &[u8], sender: &BodySender) -> Result<(), String> {
-    let current = client.range(pb::RangeRequest {
-        key: range_start(prefix).into(),
-        ..pb::RangeRequest::default()
-    });
+    let current = client.range(key_request(range_start(prefix)));
     let current = current.await.map_err(|error| error.to_string())?;
     let revision = current.header.map_or(0, |header| header.revision);
     let first_line = Changes {
@@ -81,7 +78,7 @@ async fn stream_changes(client: &Client, prefix: &[u8], sender: &BodySender) -> 
     let mut watches = client.watches();
     let request = pb::WatchCreateRequest {
         key: range_start(prefix).into(),
-        range_end: range_end(prefix).into(),
+        range_end: prefix_end(prefix).into(),
         start_revision: revision + 1,
         prev_kv: true,
         ..pb::WatchCreateRequest::default()
@@ -166,8 +163,8 @@ async fn stream_matches(
     sender: &BodySender,
 ) -> Result<(), StreamClosed> {
     let end = match &query.to {
-        None => range_end(&query.from.0),
-        Some(to) if to.0.is_empty() => range_end(b""),
+        None => prefix_end(&query.from.0),
+        Some(to) if to.0.is_empty() => NO_END.to_vec(),
         Some(to) => to.0.clone(),
     };
     let text = query.text.0.to_ascii_lowercase();

@@ -60,7 +60,8 @@ pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Result<Vec<u8>, 
         | Output::User(..)
         | Output::Users(_)
         | Output::MoveLeader { .. }
-        | Output::MemberChange(_) => {
+        | Output::MemberAdded(..)
+        | Output::MemberChanged { .. } => {
             return Err(super::unsupported("fields"));
         }
     }

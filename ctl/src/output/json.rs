@@ -1,134 +1,119 @@
 //! The `json` output format, with the same field names and order as etcd's Go structs.
 
-use std::borrow::Cow;
-
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
-use super::{HashKv, Health, MemberChange, Output, Printer, Status};
-use crate::failure::Failure;
+use super::{HashKv, Health, Output, Printer, Status};
 use crate::json::{Json, Object};
 
-pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Result<Vec<u8>, Failure> {
+pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Vec<u8> {
     let json = match output {
         Output::Put(response) => put(response),
         Output::Range(response) => range(response),
         Output::Delete(response) => delete(response),
         Output::Txn(response) => txn(response),
         Output::Watch(response) => watch(response),
-        Output::Grant(response) => flat_header(response.header.as_ref())
-            .field("ID", Json::number(response.id))
-            .field("TTL", Json::number(response.ttl))
+        Output::Grant(response) => flat_header(response.header)
+            .field("ID", response.id)
+            .field("TTL", response.ttl)
             .field("Error", Json::text(&response.error))
             .end(),
-        Output::Revoke(_, response) => header_only(response.header.as_ref()),
-        Output::KeepAlive(response) => flat_header(response.header.as_ref())
-            .field("ID", Json::number(response.id))
-            .field("TTL", Json::number(response.ttl))
+        Output::Revoke(_, response) => with_header(response.header).end(),
+        Output::KeepAlive(response) => flat_header(response.header)
+            .field("ID", response.id)
+            .field("TTL", response.ttl)
             .end(),
-        Output::TimeToLive(response, _) => flat_header(response.header.as_ref())
-            .field("id", Json::number(response.id))
-            .field("ttl", Json::number(response.ttl))
-            .field("granted-ttl", Json::number(response.granted_ttl))
-            .field(
-                "keys",
-                Json::list_or_null(response.keys.iter().map(|key| Json::bytes(key))),
-            )
-            .end(),
-        Output::Leases(response) => flat_header(response.header.as_ref())
-            .field(
-                "leases",
-                Json::list(
-                    response
-                        .leases
-                        .iter()
-                        .map(|lease| Json::object().field("id", Json::number(lease.id)).end()),
-                ),
-            )
-            .end(),
-        Output::Members(response) => with_members(
-            printer.is_hex,
-            response.header.as_ref(),
-            None,
-            &response.members,
-        ),
+        Output::TimeToLive(response, _) => {
+            let keys = response.keys.iter().map(|key| Json::bytes(key));
+            flat_header(response.header)
+                .field("id", response.id)
+                .field("ttl", response.ttl)
+                .field("granted-ttl", response.granted_ttl)
+                .field("keys", Json::list_or_null(keys))
+                .end()
+        }
+        Output::Leases(response) => {
+            let lease = |lease: &pb::LeaseStatus| Json::object().field("id", lease.id).end();
+            let leases = Json::list(response.leases.iter().map(lease));
+            flat_header(response.header).field("leases", leases).end()
+        }
+        Output::Members(list) | Output::MemberChanged { list, .. } => {
+            with_members(printer.is_hex, list.header, None, &list.members)
+        }
+        Output::MemberAdded(_, response) => {
+            let added = response.member.as_ref();
+            with_members(printer.is_hex, response.header, added, &response.members)
+        }
         Output::Health(list) => Json::list_or_null(list.iter().map(health)),
         Output::Status(list) => Json::list_or_null(list.iter().map(status)),
         Output::HashKv(list) => Json::list_or_null(list.iter().map(hash_kv)),
         Output::Alarms(response) => alarms(response),
-        Output::AuthStatus(response) => Json::object()
-            .message("header", header(response.header.as_ref()))
-            .optional("enabled", Json::flag(response.enabled))
-            .optional("authRevision", Json::number(response.auth_revision))
+        Output::AuthStatus(response) => with_header(response.header)
+            .optional("enabled", response.enabled)
+            .optional("authRevision", response.auth_revision)
             .end(),
         Output::User(_, response) => names(&response.header, "roles", &response.roles),
         Output::Users(response) => names(&response.header, "users", &response.users),
         Output::Role(_, response) => role(response),
         Output::Roles(response) => names(&response.header, "roles", &response.roles),
-        Output::Confirmation { header, .. } => header_only(header.as_ref()),
-        Output::Downgrade { response, .. } => Json::object()
-            .message("header", header(response.header.as_ref()))
+        Output::Confirmation { header, .. } => with_header(**header).end(),
+        Output::Downgrade { response, .. } => with_header(response.header)
             .optional("version", Json::text(&response.version))
             .end(),
-        Output::MemberChange(change) => member_change(change, printer.is_hex),
-        Output::MoveLeader { response, .. } => header_only(response.header.as_ref()),
+        Output::MoveLeader { response, .. } => with_header(response.header).end(),
     };
-    Ok(format!("{json}\n").into_bytes())
+    format!("{json}\n").into_bytes()
 }
 
 /// Starts an object with the header's fields at the top level, as lease responses have them in Go.
-fn flat_header(header: Option<&pb::ResponseHeader>) -> Object {
-    let header = header.map_or(Cow::Owned(pb::ResponseHeader::default()), Cow::Borrowed);
+fn flat_header(header: Option<pb::ResponseHeader>) -> Object {
+    let header = header.unwrap_or_default();
     Json::object()
-        .optional("cluster_id", Json::number(header.cluster_id))
-        .optional("member_id", Json::number(header.member_id))
-        .optional("revision", Json::number(header.revision))
-        .optional("raft_term", Json::number(header.raft_term))
+        .optional("cluster_id", header.cluster_id)
+        .optional("member_id", header.member_id)
+        .optional("revision", header.revision)
+        .optional("raft_term", header.raft_term)
 }
 
-fn header(header: Option<&pb::ResponseHeader>) -> Option<Json> {
+fn header(header: Option<pb::ResponseHeader>) -> Option<Json> {
     header.map(|header| flat_header(Some(header)).end())
 }
 
-fn header_only(response: Option<&pb::ResponseHeader>) -> Json {
-    Json::object().message("header", header(response)).end()
+/// Starts an object with a nested `header`, as most responses have.
+fn with_header(response_header: Option<pb::ResponseHeader>) -> Object {
+    Json::object().optional("header", header(response_header))
 }
 
 fn key_value(kv: &KeyValue) -> Json {
     Json::object()
         .optional("key", Json::bytes(&kv.key))
-        .optional("create_revision", Json::number(kv.create_revision))
-        .optional("mod_revision", Json::number(kv.mod_revision))
-        .optional("version", Json::number(kv.version))
+        .optional("create_revision", kv.create_revision)
+        .optional("mod_revision", kv.mod_revision)
+        .optional("version", kv.version)
         .optional("value", Json::bytes(&kv.value))
-        .optional("lease", Json::number(kv.lease))
+        .optional("lease", kv.lease)
         .end()
 }
 
 fn put(response: &pb::PutResponse) -> Json {
-    Json::object()
-        .message("header", header(response.header.as_ref()))
-        .message("prev_kv", response.prev_kv.as_ref().map(key_value))
+    with_header(response.header)
+        .optional("prev_kv", response.prev_kv.as_ref().map(key_value))
         .end()
 }
 
 fn range(response: &pb::RangeResponse) -> Json {
-    Json::object()
-        .message("header", header(response.header.as_ref()))
+    with_header(response.header)
         .optional("kvs", Json::list(response.kvs.iter().map(key_value)))
-        .optional("more", Json::flag(response.more))
-        .optional("count", Json::number(response.count))
+        .optional("more", response.more)
+        .optional("count", response.count)
         .end()
 }
 
 fn delete(response: &pb::DeleteRangeResponse) -> Json {
-    Json::object()
-        .message("header", header(response.header.as_ref()))
-        .optional("deleted", Json::number(response.deleted))
-        .optional(
-            "prev_kvs",
-            Json::list(response.prev_kvs.iter().map(key_value)),
-        )
+    let previous = Json::list(response.prev_kvs.iter().map(key_value));
+    with_header(response.header)
+        .optional("deleted", response.deleted)
+        .optional("prev_kvs", previous)
         .end()
 }
 
@@ -152,56 +137,48 @@ fn txn(response: &pb::TxnResponse) -> Json {
         };
         Json::object().field("Response", inner.end()).end()
     });
-    Json::object()
-        .message("header", header(response.header.as_ref()))
-        .optional("succeeded", Json::flag(response.succeeded))
+    with_header(response.header)
+        .optional("succeeded", response.succeeded)
         .optional("responses", Json::list(responses))
         .end()
 }
 
 fn event(event: &Event) -> Json {
     Json::object()
-        .optional("type", Json::number(event.r#type))
-        .message("kv", event.kv.as_ref().map(key_value))
-        .message("prev_kv", event.prev_kv.as_ref().map(key_value))
+        .optional("type", event.r#type)
+        .optional("kv", event.kv.as_ref().map(key_value))
+        .optional("prev_kv", event.prev_kv.as_ref().map(key_value))
         .end()
 }
 
 /// Encodes a watch response like the Go client's `WatchResponse`, which has no JSON tags: every
 /// field is present and capitalized.
 fn watch(response: &pb::WatchResponse) -> Json {
-    let head = header(response.header.as_ref()).unwrap_or_else(Json::null);
+    let events = Json::list_or_null(response.events.iter().map(event));
     Json::object()
-        .field("Header", head)
-        .field(
-            "Events",
-            Json::list_or_null(response.events.iter().map(event)),
-        )
-        .field("CompactRevision", Json::number(response.compact_revision))
-        .field("Canceled", Json::flag(response.canceled))
-        .field("Created", Json::flag(response.created))
+        .field("Header", header(response.header))
+        .field("Events", events)
+        .field("CompactRevision", response.compact_revision)
+        .field("Canceled", response.canceled)
+        .field("Created", response.created)
         .field("CancelReason", Json::text(&response.cancel_reason))
         .end()
 }
 
-/// Adds the member's remaining fields to an object that already holds its ID.
-fn member_tail(object: Object, member: &pb::Member) -> Json {
+fn member(member: &pb::Member, is_hex: bool) -> Json {
     let texts = |texts: &[String]| Json::list(texts.iter().map(Json::text));
-    object
+    let id = if is_hex {
+        hex(member.id)
+    } else {
+        member.id.into()
+    };
+    Json::object()
+        .optional("ID", id)
         .optional("name", Json::text(&member.name))
         .optional("peerURLs", texts(&member.peer_urls))
         .optional("clientURLs", texts(&member.client_urls))
-        .optional("isLearner", Json::flag(member.is_learner))
+        .optional("isLearner", member.is_learner)
         .end()
-}
-
-fn member(member: &pb::Member, is_hex: bool) -> Json {
-    let id = if is_hex {
-        Json::object().field("ID", hex(member.id))
-    } else {
-        Json::object().optional("ID", Json::number(member.id))
-    };
-    member_tail(id, member)
 }
 
 fn hex(id: u64) -> Json {
@@ -212,52 +189,37 @@ fn hex(id: u64) -> Json {
 /// header, IDs and member list are present even if empty.
 fn with_members(
     is_hex: bool,
-    head: Option<&pb::ResponseHeader>,
+    head: Option<pb::ResponseHeader>,
     changed: Option<&pb::Member>,
     members: &[pb::Member],
 ) -> Json {
     let changed = changed.map(|changed| member(changed, is_hex));
     let members = Json::list(members.iter().map(|listed| member(listed, is_hex)));
     if !is_hex {
-        return Json::object()
-            .message("header", header(head))
-            .message("member", changed)
+        return with_header(head)
+            .optional("member", changed)
             .optional("members", members)
             .end();
     }
-    let head = head.map_or_else(Json::null, |header| {
+    let head = head.map(|header| {
         Json::object()
             .field("cluster_id", hex(header.cluster_id))
             .field("member_id", hex(header.member_id))
-            .optional("revision", Json::number(header.revision))
-            .optional("raft_term", Json::number(header.raft_term))
+            .optional("revision", header.revision)
+            .optional("raft_term", header.raft_term)
             .end()
     });
     Json::object()
         .field("header", head)
-        .message("member", changed)
+        .optional("member", changed)
         .field("members", members)
         .end()
-}
-
-fn member_change(change: &MemberChange<'_>, is_hex: bool) -> Json {
-    let (header, changed, members) = match change {
-        MemberChange::Added { response, .. } => (
-            &response.header,
-            response.member.as_ref(),
-            &response.members,
-        ),
-        MemberChange::Removed { response, .. } => (&response.header, None, &response.members),
-        MemberChange::Updated { response, .. } => (&response.header, None, &response.members),
-        MemberChange::Promoted { response, .. } => (&response.header, None, &response.members),
-    };
-    with_members(is_hex, header.as_ref(), changed, members)
 }
 
 fn health(health: &Health) -> Json {
     Json::object()
         .field("endpoint", Json::text(&health.endpoint))
-        .field("health", Json::flag(health.error.is_empty()))
+        .field("health", health.error.is_empty())
         .field("took", Json::text(&health.took))
         .optional("error", Json::text(&health.error))
         .end()
@@ -267,27 +229,23 @@ fn status(status: &Status) -> Json {
     let response = &status.response;
     let downgrade = response.downgrade_info.as_ref().map(|downgrade| {
         Json::object()
-            .optional("enabled", Json::flag(downgrade.enabled))
+            .optional("enabled", downgrade.enabled)
             .optional("targetVersion", Json::text(&downgrade.target_version))
             .end()
     });
-    let inner = Json::object()
-        .message("header", header(response.header.as_ref()))
+    let inner = with_header(response.header)
         .optional("version", Json::text(&response.version))
-        .optional("dbSize", Json::number(response.db_size))
-        .optional("leader", Json::number(response.leader))
-        .optional("raftIndex", Json::number(response.raft_index))
-        .optional("raftTerm", Json::number(response.raft_term))
-        .optional(
-            "raftAppliedIndex",
-            Json::number(response.raft_applied_index),
-        )
+        .optional("dbSize", response.db_size)
+        .optional("leader", response.leader)
+        .optional("raftIndex", response.raft_index)
+        .optional("raftTerm", response.raft_term)
+        .optional("raftAppliedIndex", response.raft_applied_index)
         .optional("errors", Json::list(response.errors.iter().map(Json::text)))
-        .optional("dbSizeInUse", Json::number(response.db_size_in_use))
-        .optional("isLearner", Json::flag(response.is_learner))
+        .optional("dbSizeInUse", response.db_size_in_use)
+        .optional("isLearner", response.is_learner)
         .optional("storageVersion", Json::text(&response.storage_version))
-        .optional("dbSizeQuota", Json::number(response.db_size_quota))
-        .message("downgradeInfo", downgrade);
+        .optional("dbSizeQuota", response.db_size_quota)
+        .optional("downgradeInfo", downgrade);
     Json::object()
         .field("Endpoint", Json::text(&status.endpoint))
         .field("Status", inner.end())
@@ -295,14 +253,10 @@ fn status(status: &Status) -> Json {
 }
 
 fn hash_kv(hash: &HashKv) -> Json {
-    let inner = Json::object()
-        .message("header", header(hash.response.header.as_ref()))
-        .optional("hash", Json::number(hash.response.hash))
-        .optional(
-            "compact_revision",
-            Json::number(hash.response.compact_revision),
-        )
-        .optional("hash_revision", Json::number(hash.response.hash_revision));
+    let inner = with_header(hash.response.header)
+        .optional("hash", hash.response.hash)
+        .optional("compact_revision", hash.response.compact_revision)
+        .optional("hash_revision", hash.response.hash_revision);
     Json::object()
         .field("Endpoint", Json::text(&hash.endpoint))
         .field("HashKV", inner.end())
@@ -310,8 +264,7 @@ fn hash_kv(hash: &HashKv) -> Json {
 }
 
 fn names(head: &Option<pb::ResponseHeader>, name: &str, names: &[String]) -> Json {
-    Json::object()
-        .message("header", header(head.as_ref()))
+    with_header(*head)
         .optional(name, Json::list(names.iter().map(Json::text)))
         .end()
 }
@@ -319,13 +272,12 @@ fn names(head: &Option<pb::ResponseHeader>, name: &str, names: &[String]) -> Jso
 fn role(response: &pb::AuthRoleGetResponse) -> Json {
     let permissions = response.perm.iter().map(|permission| {
         Json::object()
-            .optional("permType", Json::number(permission.perm_type))
+            .optional("permType", permission.perm_type)
             .optional("key", Json::bytes(&permission.key))
             .optional("range_end", Json::bytes(&permission.range_end))
             .end()
     });
-    Json::object()
-        .message("header", header(response.header.as_ref()))
+    with_header(response.header)
         .optional("perm", Json::list(permissions))
         .end()
 }
@@ -333,12 +285,11 @@ fn role(response: &pb::AuthRoleGetResponse) -> Json {
 fn alarms(response: &pb::AlarmResponse) -> Json {
     let alarms = response.alarms.iter().map(|alarm| {
         Json::object()
-            .optional("memberID", Json::number(alarm.member_id))
-            .optional("alarm", Json::number(alarm.alarm))
+            .optional("memberID", alarm.member_id)
+            .optional("alarm", alarm.alarm)
             .end()
     });
-    Json::object()
-        .message("header", header(response.header.as_ref()))
+    with_header(response.header)
         .optional("alarms", Json::list(alarms))
         .end()
 }

@@ -12,8 +12,9 @@ mod table;
 use std::io::Write;
 
 use quorate_proto::etcdserverpb as pb;
+use serde::Serialize;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// The output formats that `--write-out` can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +56,16 @@ pub(crate) enum Output<'a> {
     Leases(&'a pb::LeaseLeasesResponse),
     /// The result of `member list`.
     Members(&'a pb::MemberListResponse),
-    /// The result of `member add`, `remove`, `update` or `promote`.
-    MemberChange(MemberChange<'a>),
+    /// The member name and the result of `member add`.
+    MemberAdded(&'a str, &'a pb::MemberAddResponse),
+    /// The result of `member remove`, `update` or `promote`.
+    MemberChanged {
+        id: u64,
+        /// The change as the simple format words it, such as "removed from".
+        verb: &'a str,
+        /// The response. All three have the same fields and encoding as a member list.
+        list: &'a pb::MemberListResponse,
+    },
     /// The results of `endpoint health`.
     Health(&'a [Health]),
     /// The results of `endpoint status`.
@@ -95,32 +104,6 @@ pub(crate) enum Output<'a> {
         /// The new leader's member ID.
         to: u64,
         response: &'a pb::MoveLeaderResponse,
-    },
-}
-
-/// The result of a membership change.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum MemberChange<'a> {
-    /// A member was added.
-    Added {
-        /// The name given to `member add`.
-        name: &'a str,
-        response: &'a pb::MemberAddResponse,
-    },
-    /// A member was removed.
-    Removed {
-        id: u64,
-        response: &'a pb::MemberRemoveResponse,
-    },
-    /// A member's peer URLs were updated.
-    Updated {
-        id: u64,
-        response: &'a pb::MemberUpdateResponse,
-    },
-    /// A learner was promoted to a voter.
-    Promoted {
-        id: u64,
-        response: &'a pb::MemberPromoteResponse,
     },
 }
 
@@ -170,7 +153,7 @@ impl Format {
             "json" => Ok(Self::Json),
             "table" => Ok(Self::Table),
             "protobuf" => Ok(Self::Protobuf),
-            _ => Err(Failure::new(Exit::Feature, "unsupported output format")),
+            _ => Err(Failure::feature("unsupported output format")),
         }
     }
 }
@@ -181,24 +164,43 @@ impl Printer {
         let bytes = match self.format {
             Format::Simple => simple::render(self, &output),
             Format::Fields => fields::render(self, &output)?,
-            Format::Json => json::render(self, &output)?,
+            Format::Json => json::render(self, &output),
             Format::Table => table::render(&output)?,
             Format::Protobuf => protobuf::render(&output)?,
         };
         write(&bytes)
     }
+
+    /// Prints the result of a call whose response has only a header.
+    pub(crate) fn confirm(
+        &self,
+        message: &str,
+        header: &Option<pb::ResponseHeader>,
+    ) -> Result<(), Failure> {
+        self.print(Output::Confirmation { message, header })
+    }
+
+    /// Prints a report of a command that etcdctl lacks: as JSON if that format is selected, and
+    /// otherwise as `text`.
+    pub(crate) fn report(
+        &self,
+        report: &impl Serialize,
+        text: impl FnOnce() -> String,
+    ) -> Result<(), Failure> {
+        write(match self.format {
+            Format::Json => serde_json::to_string(report).expect("reports serialize") + "\n",
+            _ => text(),
+        })
+    }
 }
 
 /// Writes to stdout and flushes, so that the consumer of a watch sees each event immediately.
-pub(crate) fn write(bytes: &[u8]) -> Result<(), Failure> {
+pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
-    stdout.write_all(bytes)?;
+    stdout.write_all(bytes.as_ref())?;
     Ok(stdout.flush()?)
 }
 
 fn unsupported(format: &str) -> Failure {
-    Failure::new(
-        Exit::Feature,
-        format!("{format} not supported as output format"),
-    )
+    Failure::feature(format!("{format} not supported as output format"))
 }

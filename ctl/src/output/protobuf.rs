@@ -3,18 +3,13 @@
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{MemberChange, Output};
-use crate::failure::{Exit, Failure};
+use super::Output;
+use crate::failure::Failure;
 
 pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
     // etcd's Go client wraps most lease responses in its own types, which embed the header. etcdctl
     // therefore marshals only the header.
-    let header = |header: &Option<pb::ResponseHeader>| {
-        header
-            .as_ref()
-            .map(Message::encode_to_vec)
-            .unwrap_or_default()
-    };
+    let header = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().encode_to_vec();
     Ok(match output {
         Output::Put(response) => response.encode_to_vec(),
         Output::Range(response) => response.encode_to_vec(),
@@ -30,7 +25,7 @@ pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
         Output::Grant(response) => header(&response.header),
         Output::Revoke(..) => {
             let message = "marshal unsupported for type *clientv3.LeaseRevokeResponse";
-            return Err(Failure::new(Exit::Feature, message));
+            return Err(Failure::feature(message));
         }
         Output::KeepAlive(response) => header(&response.header),
         Output::TimeToLive(response, _) => header(&response.header),
@@ -51,11 +46,7 @@ pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
         }
         Output::Downgrade { response, .. } => response.encode_to_vec(),
         Output::MoveLeader { response, .. } => response.encode_to_vec(),
-        Output::MemberChange(change) => match change {
-            MemberChange::Added { response, .. } => response.encode_to_vec(),
-            MemberChange::Removed { response, .. } => response.encode_to_vec(),
-            MemberChange::Updated { response, .. } => response.encode_to_vec(),
-            MemberChange::Promoted { response, .. } => response.encode_to_vec(),
-        },
+        Output::MemberAdded(_, response) => response.encode_to_vec(),
+        Output::MemberChanged { list, .. } => list.encode_to_vec(),
     })
 }

@@ -6,7 +6,7 @@ use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::{Health, MemberChange, Output, Printer, table};
+use super::{Health, Output, Printer, table};
 use crate::failure::print_stderr;
 use crate::range::{NO_END, prefix_end};
 
@@ -49,31 +49,16 @@ pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Vec<u8> {
             let version = &response.version;
             format!("Downgrade {verb} success, cluster version {version}\n")
         }
-        Output::MemberChange(change) => member_change(change),
+        Output::MemberAdded(name, response) => added(name, response),
+        Output::MemberChanged { id, verb, list } => {
+            let cluster = list.header.unwrap_or_default().cluster_id;
+            format!("Member {id:16x} {verb} cluster {cluster:16x}\n")
+        }
         Output::MoveLeader { from, to, .. } => {
             format!("Leadership transferred from {from:x} to {to:x}\n")
         }
     };
     text.into_bytes()
-}
-
-fn member_change(change: &MemberChange<'_>) -> String {
-    let cluster_id = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().cluster_id;
-    match change {
-        MemberChange::Added { name, response } => added(name, response),
-        MemberChange::Removed { id, response } => {
-            let cluster = cluster_id(&response.header);
-            format!("Member {id:16x} removed from cluster {cluster:16x}\n")
-        }
-        MemberChange::Updated { id, response } => {
-            let cluster = cluster_id(&response.header);
-            format!("Member {id:16x} updated in cluster {cluster:16x}\n")
-        }
-        MemberChange::Promoted { id, response } => {
-            let cluster = cluster_id(&response.header);
-            format!("Member {id:16x} promoted in cluster {cluster:16x}\n")
-        }
-    }
 }
 
 /// Formats the result of `member add`, including the environment variables that the new member must

@@ -11,7 +11,8 @@ pub(in crate::commands) struct ClientUsage {
     pub(in crate::commands) address: String,
     pub(in crate::commands) agent: String,
     /// CPU seconds spent on this client per second.
-    pub(in crate::commands) processor: f64,
+    #[serde(rename = "processor")]
+    pub(in crate::commands) cpu: f64,
     pub(in crate::commands) requests: f64,
     pub(in crate::commands) received_bytes: f64,
     pub(in crate::commands) sent_bytes: f64,
@@ -33,7 +34,7 @@ pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> 
             user: label("user"),
             address: label("address"),
             agent: label("agent"),
-            processor: cpu,
+            cpu,
             requests: number("quorate_client_requests_per_second").unwrap_or_default(),
             received_bytes: number("quorate_client_received_bytes_per_second").unwrap_or_default(),
             sent_bytes: number("quorate_client_sent_bytes_per_second").unwrap_or_default(),
@@ -41,7 +42,7 @@ pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> 
     };
     let series = page.series("quorate_client_processor_ratio");
     let mut clients: Vec<_> = series.map(client).collect();
-    clients.sort_by(|a, b| b.processor.total_cmp(&a.processor));
+    clients.sort_by(|a, b| b.cpu.total_cmp(&a.cpu));
     clients
 }
 
@@ -49,15 +50,9 @@ impl ClientUsage {
     /// Returns a display name: the user, or else the address and user agent. Clients control this
     /// text, so escape it before printing.
     pub(in crate::commands) fn name(&self) -> String {
-        let Self {
-            user,
-            address,
-            agent,
-            ..
-        } = self;
-        match (user.as_str(), agent.as_str()) {
-            ("", "") => address.clone(),
-            ("", agent) => format!("{address} ({agent})"),
+        match (self.user.as_str(), self.agent.as_str()) {
+            ("", "") => self.address.clone(),
+            ("", agent) => format!("{} ({agent})", self.address),
             (user, _) => format!("user {user}"),
         }
     }

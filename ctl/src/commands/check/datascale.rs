@@ -3,9 +3,10 @@
 
 use super::progress::Progress;
 use super::writers::Writers;
-use super::{LoadCheck, Workload, print, silent_failure};
-use crate::commands::lease_session::{ShutdownSignal, general_failure};
+use super::{LoadCheck, Workload};
+use crate::commands::lease_session::ShutdownSignal;
 use crate::failure::Failure;
+use crate::output::write;
 
 const KEY_BYTES: usize = 512;
 const VALUE_BYTES: usize = 512;
@@ -17,7 +18,7 @@ pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Fai
     let Workload { clients, keys, .. } = workload;
     let mut writers = Writers::new(check, clients, KEY_BYTES, VALUE_BYTES).await?;
     let before = resident_bytes(check, "before").await?;
-    print(&format!(
+    write(format!(
         "Start data scale check for work load [{keys} key-value pairs, {} bytes per key-value, {clients} concurrent \
          clients].\n",
         KEY_BYTES + VALUE_BYTES
@@ -29,7 +30,7 @@ pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Fai
     };
     tokio::select! {
         result = clean_up_and_report(check, writers, before, is_complete) => result,
-        () = shutdown.recv() => Err(general_failure("context canceled")),
+        () = shutdown.recv() => Err(Failure::general("context canceled")),
     }
 }
 
@@ -50,21 +51,18 @@ async fn clean_up_and_report(
     let stats = writers.finish().await;
     let after = resident_bytes(check, "after").await;
     // Delete the keys even if the check was interrupted or the measurement failed.
-    let deleted = check.delete_keys().await;
-    check
-        .compact(deleted.map_err(|error| Failure::rpc(&error))?)
-        .await?;
+    check.compact(check.delete_keys().await?).await?;
     check.defragment().await?;
     if !is_complete {
-        return Err(general_failure("context canceled"));
+        return Err(Failure::general("context canceled"));
     }
     let used = (after? - before) / f64::from(1 << 20);
     let errors = stats.error_report();
     if !errors.is_empty() {
-        print(&errors)?;
-        return Err(silent_failure());
+        write(&errors)?;
+        return Err(Failure::silent());
     }
-    print(&format!(
+    write(format!(
         "PASS: Approximate system memory used : {used:.2} MB.\n"
     ))
 }
@@ -77,10 +75,10 @@ async fn resident_bytes(check: &LoadCheck, when: &str) -> Result<f64, Failure> {
     match read.and_then(|metrics| parse_resident_bytes(&metrics)) {
         Ok(bytes) => Ok(bytes),
         Err(reason) => {
-            print(&format!(
+            write(format!(
                 "{reason}\nFAIL: Could not read {METRIC} {when} the put operations.\n"
             ))?;
-            Err(silent_failure())
+            Err(Failure::silent())
         }
     }
 }
@@ -102,16 +100,10 @@ mod tests {
     fn missing_and_malformed_metrics_give_different_errors() {
         let metrics = "# HELP process_resident_memory_bytes Resident.\nprocess_resident_memory_bytes 2.5e+06\n";
         assert_eq!(parse_resident_bytes(metrics), Ok(2_500_000.0));
-        assert_eq!(
-            parse_resident_bytes("404 page not found"),
-            Err("could not find: process_resident_memory_bytes".to_owned())
-        );
-        assert_eq!(
-            parse_resident_bytes("process_resident_memory_bytes much"),
-            Err(
-                "parse error: process_resident_memory_bytes is \"much\", expected a number"
-                    .to_owned()
-            )
-        );
+        let error = |metrics| parse_resident_bytes(metrics).unwrap_err();
+        let expected = "could not find: process_resident_memory_bytes";
+        assert_eq!(error("404 page not found"), expected);
+        let expected = "parse error: process_resident_memory_bytes is \"much\", expected a number";
+        assert_eq!(error("process_resident_memory_bytes much"), expected);
     }
 }

@@ -153,8 +153,8 @@ fn check_disk(page: &Metrics<'_>) -> Option<Finding> {
                   `quoratectl move-leader`";
     let in_flight = page.value("quorate_wal_sync_in_flight_seconds", "");
     let longest = page.value("quorate_wal_sync_longest_seconds", "");
-    if in_flight.is_some_and(|seconds| seconds >= 1.0) {
-        let seconds = in_flight.unwrap_or_default() as u64;
+    if let Some(seconds) = in_flight.filter(|seconds| *seconds >= 1.0) {
+        let seconds = seconds as u64;
         let problem = format!(
             "slow disk: a WAL fsync has been running for {seconds} s and is blocking this \
                  member from writing"
@@ -201,8 +201,8 @@ fn check_cpu(page: &Metrics<'_>) -> Option<Finding> {
 fn check_noisy_client(page: &Metrics<'_>) -> Option<Finding> {
     let clients = clients::by_cpu_usage(page);
     let (first, others) = clients.split_first()?;
-    let share = first.processor / clients.iter().map(|client| client.processor).sum::<f64>();
-    let is_noisy = first.processor >= CLIENT_CPU_MAX && share >= CLIENT_SHARE_MAX;
+    let share = first.cpu / clients.iter().map(|client| client.cpu).sum::<f64>();
+    let is_noisy = first.cpu >= CLIENT_CPU_MAX && share >= CLIENT_SHARE_MAX;
     (is_noisy && !others.is_empty()).then(|| {
         finding(
             format!(
@@ -225,23 +225,13 @@ fn check_certificates(page: &Metrics<'_>, now: i64) -> Vec<Finding> {
             ends: page.value("quorate_certificate_end_timestamp_seconds", label)? as i64,
         };
         validity.is_renewal_due(now).then(|| {
-            let problem = match validity.ends - now {
-                left if left < 0 => {
-                    format!("the TLS certificate for {side} connections has expired")
-                }
-                left if left < 2 * 24 * 3600 => {
-                    format!(
-                        "the TLS certificate for {side} connections expires in {} hours",
-                        left / 3600
-                    )
-                }
-                left => format!(
-                    "the TLS certificate for {side} connections expires in {} days",
-                    left / (24 * 3600)
-                ),
+            let state = match validity.ends - now {
+                left if left < 0 => "has expired".to_owned(),
+                left if left < 2 * 24 * 3600 => format!("expires in {} hours", left / 3600),
+                left => format!("expires in {} days", left / (24 * 3600)),
             };
             finding(
-                problem,
+                format!("the TLS certificate for {side} connections {state}"),
                 "replace the certificate and key files; the member reloads them without a restart",
             )
         })
@@ -250,10 +240,8 @@ fn check_certificates(page: &Metrics<'_>, now: i64) -> Vec<Finding> {
 }
 
 fn check_open_files(page: &Metrics<'_>) -> Option<Finding> {
-    let (open, limit) = (
-        page.value("process_open_fds", "")?,
-        page.value("process_max_fds", "")?,
-    );
+    let open = page.value("process_open_fds", "")?;
+    let limit = page.value("process_max_fds", "")?;
     (open >= limit * NEARLY_FULL_RATIO).then(|| {
         finding(
             format!(
@@ -302,23 +290,20 @@ mod tests {
     fn problems(state: &MemberState) -> String {
         let findings = diagnose_member(state, 100, 360 * DAY);
         assert!(findings.iter().all(|finding| !finding.remedy.is_empty()));
-        let problem: Vec<_> = findings
-            .into_iter()
-            .map(|finding| finding.problem)
-            .collect();
-        problem.join("; ")
+        let problems: Vec<_> = findings.into_iter().map(|it| it.problem).collect();
+        problems.join("; ")
+    }
+
+    fn problems_in(metrics: &str) -> String {
+        problems(&member_state(metrics))
     }
 
     #[test]
     fn healthy_member_has_no_findings() {
         let page = "quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
                     quorate_processor_waiting_ratio{thread=\"log\"} 0.2\nprocess_open_fds 20\nprocess_max_fds 1024\n";
-        assert_eq!(problems(&member_state(page)), "");
-        assert_eq!(
-            problems(&member_state("")),
-            "",
-            "a member without metrics has no findings"
-        );
+        assert_eq!(problems_in(page), "");
+        assert_eq!(problems_in(""), "");
     }
 
     #[test]
@@ -344,7 +329,7 @@ mod tests {
                  for a CPU in the last minute",
             ),
         ] {
-            assert_eq!(problems(&member_state(page)), expected);
+            assert_eq!(problems_in(page), expected);
         }
     }
 
@@ -359,35 +344,19 @@ mod tests {
             )
         };
         assert_eq!(
-            problems(&member_state(&page(0.9, 0.1))),
+            problems_in(&page(0.9, 0.1)),
             "noisy client: 90% of the CPU time spent on clients goes to 10.0.0.7 (a/1), at 41000 \
              requests/s"
         );
-        assert_eq!(
-            problems(&member_state(&page(0.9, 0.5))),
-            "",
-            "the other client gets a fair share"
-        );
-        assert_eq!(
-            problems(&member_state(&page(0.2, 0.01))),
-            "",
-            "total CPU usage is low"
-        );
+        assert_eq!(problems_in(&page(0.9, 0.5)), "", "the shares are fair");
+        assert_eq!(problems_in(&page(0.2, 0.01)), "", "total CPU usage is low");
         let alone = page(0.9, 0.1).replace("\"root\"} 0.1", "\"root\"} x");
-        assert_eq!(
-            problems(&member_state(&alone)),
-            "",
-            "there is only one client"
-        );
+        assert_eq!(problems_in(&alone), "", "there is only one client");
     }
 
     #[test]
     fn backup_lag_is_reported() {
-        let lag = |seconds| {
-            problems(&member_state(&format!(
-                "quorate_backup_behind_seconds {seconds}"
-            )))
-        };
+        let lag = |seconds| problems_in(&format!("quorate_backup_behind_seconds {seconds}"));
         assert_eq!(lag(3.2), "");
         assert_eq!(
             lag(90.5),
@@ -406,11 +375,11 @@ mod tests {
         };
         let soon = page("client", 365) + &page("peer", 359);
         assert_eq!(
-            problems(&member_state(&soon)),
+            problems_in(&soon),
             "the TLS certificate for client connections expires in 5 days; \
              the TLS certificate for peer connections has expired"
         );
-        assert_eq!(problems(&member_state(&page("client", 720))), "");
+        assert_eq!(problems_in(&page("client", 720)), "");
     }
 
     #[test]

@@ -8,11 +8,9 @@ use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
 use super::diagnosis::{self, Finding, MemberState};
-use super::{print, silent_failure};
 use crate::commands::endpoint;
-use crate::failure::{Exit, Failure, describe_error};
+use crate::failure::{Failure, describe_error};
 use crate::globals::{CallTimeout, Context};
-use crate::output::Format;
 
 /// One member's entry in the report.
 #[derive(Debug, Serialize)]
@@ -37,6 +35,13 @@ pub(in crate::commands) struct Member {
     pub(in crate::commands) client: Result<Client, String>,
 }
 
+impl Member {
+    /// Returns the endpoint at which the member is contacted, or an empty string if it has none.
+    pub(super) fn endpoint(&self) -> String {
+        self.client.as_ref().map(endpoint::name).unwrap_or_default()
+    }
+}
+
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
     let members = members(&session.client).await?;
@@ -49,16 +54,8 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
         .zip(&states)
         .map(|(member, states)| diagnose(member, states, committed, now))
         .collect();
-    if session.printer.format == Format::Json {
-        let text = serde_json::to_string(&report).expect("the report is serializable as JSON");
-        print(&format!("{text}\n"))?;
-    } else {
-        print(&format_report(&report))?;
-    }
-    if report.iter().any(|member| !member.problems.is_empty()) {
-        return Err(silent_failure());
-    }
-    Ok(())
+    session.printer.report(&report, || format_report(&report))?;
+    Failure::silent_if(report.iter().any(|member| !member.problems.is_empty()))
 }
 
 /// Returns the current Unix time in seconds.
@@ -79,7 +76,7 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
             ""
         };
         let message = format!("cannot get the member list from any endpoint: {error}{hint}");
-        Failure::new(Exit::General, message)
+        Failure::general(message)
     })?;
     let configured = client.endpoints().iter().map(async |endpoint| {
         let client = client.with_endpoint(endpoint.clone()).ok()?;
@@ -105,11 +102,8 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
 }
 
 fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, String> {
-    let urls: Vec<_> = member
-        .client_urls
-        .iter()
-        .filter_map(|url| url.parse().ok())
-        .collect();
+    let urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
+    let urls: Vec<_> = urls.collect();
     if urls.is_empty() {
         return Err("the member has not started yet".to_owned());
     }
@@ -147,21 +141,14 @@ fn diagnose(
             vec![diagnosis::diagnose_unreachable(error, member.id)],
         ),
     };
-    let problem = |Finding {
-                       problem: description,
-                       remedy,
-                       ..
-                   }| Problem {
-        cause: description,
-        remedy,
+    let problem = |finding: Finding| Problem {
+        cause: finding.problem,
+        remedy: finding.remedy,
     };
     MemberHealth {
         id: format!("{:x}", member.id),
         name: member.name.clone(),
-        endpoint: member
-            .client
-            .as_ref()
-            .map_or_else(|_| String::new(), endpoint::name),
+        endpoint: member.endpoint(),
         role,
         problems: findings.into_iter().map(problem).collect(),
     }

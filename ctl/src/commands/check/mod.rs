@@ -27,39 +27,27 @@ use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 
-pub(super) use self::clients::{ClientUsage, by_cpu_usage as largest_clients};
+pub(super) use self::clients::{ClientUsage, by_cpu_usage};
 pub(super) use self::health::members;
 pub(super) use self::metrics::Metrics;
-use super::endpoint;
+use super::{HiddenArgs, endpoint};
 use crate::cobra::NAME;
 use crate::failure::{Exit, Failure};
 use crate::globals::{CallTimeout, Context, Session};
-use crate::range::prefix_range;
+use crate::output::write;
+use crate::range::{prefix_range, prefix_request};
 
 /// Timeout for each RPC of a load check. It exceeds the server's own request timeout, so that the
 /// server's error is reported.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Arguments of `check`.
-#[derive(Debug, Args)]
-pub(crate) struct Check {
-    #[command(subcommand)]
-    command: CheckCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum CheckCommand {
+pub(crate) enum Check {
     /// Diagnose each member of the cluster and suggest a remedy for every problem found
-    Health {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Health(HiddenArgs),
     /// Check whether a running etcd cluster can migrate to Quorate, and print the migration and
     /// rollback steps
-    Migration {
-        #[arg(hide = true)]
-        args: Vec<OsString>,
-    },
+    Migration(HiddenArgs),
     /// Check the performance of the etcd cluster
     Perf {
         #[command(flatten)]
@@ -79,7 +67,7 @@ enum CheckCommand {
 }
 
 #[derive(Debug, Args)]
-struct Flags {
+pub(crate) struct Flags {
     /// Workload size, which sets the number of clients and writes: s(small), m(medium), l(large),
     /// xl(xLarge)
     #[arg(long, default_value = "s")]
@@ -106,14 +94,14 @@ struct Workload {
 
 impl Check {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.command {
-            CheckCommand::Health { .. } => health::run(context).await,
-            CheckCommand::Migration { .. } => migration::run(context).await,
-            CheckCommand::Perf { flags, prefix } => {
+        match self {
+            Self::Health(_) => health::run(context).await,
+            Self::Migration(_) => migration::run(context).await,
+            Self::Perf { flags, prefix } => {
                 let workload = Workload::named(&flags.load)?;
                 perf::run(&LoadCheck::new(context, flags, prefix).await?, workload).await
             }
-            CheckCommand::Datascale { flags, prefix } => {
+            Self::Datascale { flags, prefix } => {
                 let workload = Workload::named(&flags.load)?;
                 datascale::run(&LoadCheck::new(context, flags, prefix).await?, workload).await
             }
@@ -130,7 +118,7 @@ impl Workload {
             "xl" | "xLarge" => (1_000, 15_000, 3_000_000),
             other => {
                 let message = format!("unknown load option {other}");
-                return Err(Failure::new(Exit::Feature, message));
+                return Err(Failure::feature(message));
             }
         };
         Ok(Self {
@@ -154,18 +142,13 @@ impl LoadCheck {
     async fn new(context: &Context, flags: Flags, prefix: OsString) -> Result<Self, Failure> {
         let session = context.open(CallTimeout::Fixed(RPC_TIMEOUT)).await?;
         // Connect first, so that an unreachable endpoint is reported immediately.
-        let connected = session.client.channel().await;
-        connected.map_err(|error| Failure::rpc(&error))?;
+        session.client.channel().await?;
         let prefix = prefix.into_vec();
-        let (key, range_end) = prefix_range(prefix.clone());
         let request = pb::RangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
             limit: 1,
-            ..pb::RangeRequest::default()
+            ..prefix_request(&prefix)
         };
-        let existing = session.client.range(request).await;
-        let existing = existing.map_err(|error| Failure::rpc(&error))?;
+        let existing = session.client.range(request).await?;
         if !existing.kvs.is_empty() {
             let message = format!(
                 "prefix {} has keys. Delete with '{NAME} del --prefix {}' first",
@@ -198,14 +181,13 @@ impl LoadCheck {
         if !self.flags.auto_compact {
             return Ok(());
         }
-        print(&format!("Compacting with revision {revision}\n"))?;
+        write(format!("Compacting with revision {revision}\n"))?;
         let request = pb::CompactionRequest {
             revision,
             physical: true,
         };
-        let compacted = self.session.client.compact(request).await;
-        compacted.map_err(|error| Failure::rpc(&error))?;
-        print(&format!("Compacted with revision {revision}\n"))
+        self.session.client.compact(request).await?;
+        write(format!("Compacted with revision {revision}\n"))
     }
 
     /// Defragments each endpoint if `--auto-defrag` is set.
@@ -215,21 +197,10 @@ impl LoadCheck {
         }
         for client in endpoint::clients(&self.session, false).await? {
             let name = quote(endpoint::name(&client).as_bytes());
-            print(&format!("Defragmenting {name}\n"))?;
-            let defragmented = client.defragment().await;
-            defragmented.map_err(|error| Failure::rpc(&error))?;
-            print(&format!("Defragmented {name}\n"))?;
+            write(format!("Defragmenting {name}\n"))?;
+            client.defragment().await?;
+            write(format!("Defragmented {name}\n"))?;
         }
         Ok(())
     }
-}
-
-fn print(message: &str) -> Result<(), Failure> {
-    crate::output::write(message.as_bytes())
-}
-
-/// Returns a failure with exit code 1 and no message, for a check that has already printed its
-/// result.
-fn silent_failure() -> Failure {
-    Failure::raw(Exit::General, String::new())
 }

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use super::progress::Progress;
 use super::writers::{PutStats, Writers};
-use super::{LoadCheck, Workload, print, silent_failure};
-use crate::commands::lease_session::{ShutdownSignal, general_failure};
+use super::{LoadCheck, Workload};
+use crate::commands::lease_session::ShutdownSignal;
 use crate::failure::{Failure, describe_error};
+use crate::output::write;
 
 const SECONDS: u64 = 60;
 const KEY_BYTES: usize = 256;
@@ -35,7 +36,7 @@ pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Fai
     drop(progress);
     tokio::select! {
         result = clean_up_and_report(check, workload, writers, start) => result,
-        () = shutdown.recv() => Err(general_failure("context canceled")),
+        () = shutdown.recv() => Err(Failure::general("context canceled")),
     }
 }
 
@@ -63,19 +64,15 @@ async fn clean_up_and_report(
         Ok(revision) => check.compact(revision).await?,
         Err(error) => {
             let error = describe_error(&error);
-            print(&format!(
+            write(format!(
                 "FAIL: Cleanup failed during key deletion: ERROR({error})\n"
             ))?;
         }
     }
     check.defragment().await?;
     let (report, passed) = verdict(&stats, per_second, workload.puts_per_second);
-    print(&report)?;
-    if passed {
-        Ok(())
-    } else {
-        Err(silent_failure())
-    }
+    write(&report)?;
+    Failure::silent_if(!passed)
 }
 
 /// Compares the results with the thresholds. Returns the report text and whether every check

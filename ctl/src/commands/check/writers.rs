@@ -57,8 +57,7 @@ impl Writers {
         let mut endpoints = check.session.client.endpoints().to_vec();
         let mut connecting = JoinSet::new();
         for _ in 0..clients {
-            let client = check.session.client.with_endpoints(endpoints.clone());
-            let client = client.map_err(|error| Failure::rpc(&error))?;
+            let client = check.session.client.with_endpoints(endpoints.clone())?;
             // Connect concurrently: an unresponsive endpoint delays each attempt by seconds.
             connecting.spawn(async move { client.channel().await.map(|_| client) });
             endpoints.rotate_left(1);
@@ -66,7 +65,7 @@ impl Writers {
         let mut idle = VecDeque::new();
         while let Some(connected) = connecting.join_next().await {
             let client = connected.expect("connecting does not panic");
-            idle.push_back(client.map_err(|error| Failure::rpc(&error))?);
+            idle.push_back(client?);
         }
         Ok(Self {
             idle,

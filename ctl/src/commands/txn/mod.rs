@@ -59,8 +59,7 @@ impl Txn {
         }
         let session = context.open(CallTimeout::Unlimited).await?;
         let request = read_txn(&mut std::io::stdin().lock(), self.interactive)?;
-        let result = session.client.txn(request).await;
-        let response = result.map_err(|error| Failure::rpc(&error))?;
+        let response = session.client.txn(request).await?;
         session.printer.print(Output::Txn(&response))
     }
 }
@@ -70,7 +69,7 @@ impl Txn {
 fn read_txn(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnRequest, Failure> {
     let prompt = |text: &str| {
         if is_interactive {
-            crate::output::write(text.as_bytes())?;
+            crate::output::write(text)?;
         }
         Ok::<(), Failure>(())
     };

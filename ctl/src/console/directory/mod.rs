@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::range::{NO_END, prefix_end};
+use crate::range::{NO_END, prefix_end, prefix_request, range_start, read_batch};
 
 /// If at most this many keys remain, they are read in one request instead of with a skip scan.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;
@@ -92,7 +92,7 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             None => return Ok(listing),
         }
     }
-    let end = range_end(&request.prefix);
+    let end = prefix_end(&request.prefix);
     let mut limit = PAGE_MIN;
     loop {
         let horizon = cursor.horizon(request.prefix.len());
@@ -167,49 +167,15 @@ pub(crate) async fn counts(
 ) -> Result<Vec<i64>, ClientError> {
     let mut counts = Vec::with_capacity(prefixes.len());
     for batch in prefixes.chunks(COUNTS_PER_TXN) {
-        let count = |prefix: &Vec<u8>| pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
-                key: range_start(prefix).into(),
-                range_end: range_end(prefix).into(),
-                count_only: true,
-                revision,
-                ..pb::RangeRequest::default()
-            })),
+        let count = |prefix: &Vec<u8>| pb::RangeRequest {
+            count_only: true,
+            revision,
+            ..prefix_request(prefix)
         };
-        let request = pb::TxnRequest {
-            success: batch.iter().map(count).collect(),
-            ..pb::TxnRequest::default()
-        };
-        let txn = client.txn(request).await?;
-        counts.extend(
-            txn.responses
-                .iter()
-                .map(|response| match &response.response {
-                    Some(pb::response_op::Response::ResponseRange(range)) => range.count,
-                    _ => 0,
-                }),
-        );
+        let responses = read_batch(client, batch.iter().map(count)).await?;
+        counts.extend(responses.iter().map(|response| response.count));
     }
     Ok(counts)
-}
-
-/// Returns the first key of the range for `prefix`. An empty prefix yields `\0`, because etcd
-/// rejects an empty key.
-pub(crate) fn range_start(prefix: &[u8]) -> Vec<u8> {
-    if prefix.is_empty() {
-        vec![0]
-    } else {
-        prefix.to_vec()
-    }
-}
-
-/// Returns the exclusive end of the range for `prefix`.
-pub(crate) fn range_end(prefix: &[u8]) -> Vec<u8> {
-    if prefix.is_empty() {
-        NO_END.to_vec()
-    } else {
-        prefix_end(prefix)
-    }
 }
 
 /// Returns the directory entry for `rest`, a key without its prefix: everything up to and including

@@ -2,122 +2,18 @@
 //! that a small key set exercises the skip scan.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use quorate_net::client::Config;
-use quorate_net::grpc::etcdserverpb::kv_server::{Kv, KvServer};
-use quorate_proto::mvccpb::KeyValue;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tonic::{Request, Response, Status};
+use std::sync::atomic::Ordering;
 
 use super::*;
+use crate::console::mock_kv::{MockKv, REVISION};
 
-const REVISION: i64 = 7;
-
-/// A mock KV service that serves range requests from a set of keys without values.
-#[derive(Clone, Debug)]
-struct MockKv {
-    keys: Arc<BTreeSet<Vec<u8>>>,
-    /// Amount added to every nonzero count in a response.
-    count_inflation: i64,
-    /// The largest number of keys that any requested range has covered.
-    widest_range: Arc<AtomicUsize>,
-}
-
-impl MockKv {
-    fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        let is_in = |key: &&Vec<u8>| {
-            key[..] >= request.key[..]
-                && (request.range_end == NO_END || key[..] < request.range_end[..])
-        };
-        let found: Vec<_> = self.keys.iter().filter(is_in).collect();
-        self.widest_range.fetch_max(found.len(), Ordering::Relaxed);
-        let limit = match usize::try_from(request.limit) {
-            _ if request.count_only => 0,
-            Ok(limit @ 1..) => limit,
-            _ => usize::MAX,
-        };
-        let key_value = |key: &&Vec<u8>| KeyValue {
-            key: key.to_vec().into(),
-            ..KeyValue::default()
-        };
-        pb::RangeResponse {
-            header: Some(pb::ResponseHeader {
-                revision: REVISION,
-                ..pb::ResponseHeader::default()
-            }),
-            kvs: found.iter().take(limit).map(key_value).collect(),
-            more: found.len() > limit,
-            count: match found.len() as i64 {
-                0 => 0,
-                count => count + self.count_inflation,
-            },
-        }
-    }
-
-    /// Returns the direct children of `prefix` by brute force, as the reference model.
-    fn entries(&self, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u8>> {
-        let suffixes = self.keys.iter().filter_map(|key| key.strip_prefix(prefix));
-        let entries: BTreeSet<_> = suffixes
-            .map(|rest| child_entry(rest, separator).to_vec())
-            .collect();
-        entries.into_iter().collect()
-    }
-
-    /// Serves the keys for the rest of the test and returns a client for that server.
-    async fn serve(&self) -> Client {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let server = tonic::transport::Server::builder().add_service(KvServer::new(self.clone()));
-        tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        let config = Config {
-            endpoints: vec![address.parse().unwrap()],
-            ..Config::default()
-        };
-        Client::new(config).unwrap()
-    }
-}
-
-#[tonic::async_trait]
-impl Kv for MockKv {
-    type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
-
-    async fn range(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
-        Ok(Response::new(self.range(request.get_ref())))
-    }
-
-    async fn range_stream(
-        &self,
-        _: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        Err(Status::unimplemented("not asked here"))
-    }
-
-    async fn put(&self, _: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
-    }
-
-    async fn delete_range(
-        &self,
-        _: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
-    }
-
-    async fn txn(&self, _: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
-    }
-
-    async fn compact(
-        &self,
-        _: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
-    }
+/// Returns the direct children of `prefix` by brute force, as the reference model.
+fn model_entries(mock: &MockKv, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u8>> {
+    let suffixes = mock.keys.iter().filter_map(|key| key.strip_prefix(prefix));
+    let entries: BTreeSet<_> = suffixes
+        .map(|rest| child_entry(rest, separator).to_vec())
+        .collect();
+    entries.into_iter().collect()
 }
 
 /// Returns all entries of a directory, following pagination.
@@ -160,11 +56,8 @@ async fn listing_matches_the_model_for_random_keys() {
                 .map(|_| alphabet[sample(alphabet.len())])
                 .collect()
         };
-        let keys = MockKv {
-            keys: Arc::new((0..40 << (round % 4)).map(key).collect()),
-            count_inflation: if round % 2 == 0 { 0 } else { 1 << 20 },
-            widest_range: Arc::default(),
-        };
+        let count_inflation = if round % 2 == 0 { 0 } else { 1 << 20 };
+        let keys = MockKv::new((0..40 << (round % 4)).map(key), count_inflation);
         let client = keys.serve().await;
         for (prefix, separator) in [
             (&b""[..], &b"/"[..]),
@@ -175,7 +68,7 @@ async fn listing_matches_the_model_for_random_keys() {
             (b"", b"\xff"),
             (b"", b"//"),
         ] {
-            let expected = keys.entries(prefix, separator);
+            let expected = model_entries(&keys, prefix, separator);
             let found = list_all(&client, prefix, separator).await;
             assert_eq!(
                 found, expected,
@@ -189,17 +82,10 @@ async fn listing_matches_the_model_for_random_keys() {
 #[tokio::test]
 async fn large_subdirectories_are_skipped() {
     let key = |number| {
-        format!(
-            "/fleet/region-{:03}/device-{:05}",
-            number / 100,
-            number % 100
-        )
+        let (region, device) = (number / 100, number % 100);
+        format!("/fleet/region-{region:03}/device-{device:05}").into_bytes()
     };
-    let keys = MockKv {
-        keys: Arc::new((0..10_000).map(|number| key(number).into_bytes()).collect()),
-        count_inflation: 1 << 20,
-        widest_range: Arc::default(),
-    };
+    let keys = MockKv::new((0..10_000).map(key), 1 << 20);
     let client = keys.serve().await;
     let entries = list_all(&client, b"/fleet/", b"/").await;
     assert_eq!(entries.len(), 100);
@@ -210,7 +96,7 @@ async fn large_subdirectories_are_skipped() {
     let request = ListRequest {
         prefix: b"/fleet/".to_vec(),
         separator: b"/".to_vec(),
-        first: Some(key(0).into_bytes()),
+        first: Some(key(0)),
         ..ListRequest::default()
     };
     let listing = list(&client, &request).await.unwrap();

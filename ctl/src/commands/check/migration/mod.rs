@@ -21,11 +21,8 @@ use serde::Serialize;
 
 use super::diagnosis::{self, Finding};
 use super::health::{self, Member};
-use super::{print, silent_failure};
-use crate::commands::endpoint;
 use crate::failure::Failure;
 use crate::globals::{CallTimeout, Context};
-use crate::output::Format;
 use facts::Facts;
 use obstacles::Obstacle;
 use plan::{Planner, Step};
@@ -37,13 +34,13 @@ struct InspectedMember {
     /// The member's name, which is empty until the member has started.
     name: String,
     endpoint: String,
-    facts: Result<Facts, ()>,
+    /// `None` if the member is unreachable.
+    facts: Option<Facts>,
     /// The problems that `check health` would report for this member.
     findings: Vec<Finding>,
 }
 
-/// The complete output of the command. In JSON, `there` lists the migration steps and `back` the
-/// rollback steps.
+/// The complete output of the command.
 #[derive(Debug, Serialize)]
 struct Report {
     /// Whether no obstacle blocks the migration.
@@ -55,8 +52,10 @@ struct Report {
     obstacles: Vec<Obstacle>,
     /// Predictions for the data of etcd 3.5 and older.
     outcome: Vec<String>,
-    there: Vec<Step>,
-    back: Vec<Step>,
+    #[serde(rename = "there")]
+    migration: Vec<Step>,
+    #[serde(rename = "back")]
+    rollback: Vec<Step>,
 }
 
 /// One member's entry in the report.
@@ -85,17 +84,8 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     );
     let auth = auth.ok().map(|status| status.enabled);
     let report = Report::new(&inspected, auth, &context.connection_flags());
-    if session.printer.format == Format::Json {
-        let text = serde_json::to_string(&report).expect("the report is serializable as JSON");
-        print(&format!("{text}\n"))?;
-    } else {
-        print(&text::render(&report))?;
-    }
-    if report.ready {
-        Ok(())
-    } else {
-        Err(silent_failure())
-    }
+    session.printer.report(&report, || text::render(&report))?;
+    Failure::silent_if(!report.ready)
 }
 
 async fn inspect(member: &Member, now: i64) -> InspectedMember {
@@ -105,23 +95,25 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
             // Pass a commit index of 0 to skip the lag check. Lag matters only when another member
             // stops, and each step of the plan first waits for a health check.
             let findings = diagnosis::diagnose_member(state, 0, now);
-            (Ok(Facts::fetch(client, state).await), findings)
+            (Some(Facts::fetch(client, state).await), findings)
         }
         (Err(error), _) | (_, Err(error)) => (
-            Err(()),
+            None,
             vec![diagnosis::diagnose_unreachable(error, member.id)],
         ),
     };
     InspectedMember {
         id: member.id,
         name: member.name.clone(),
-        endpoint: member
-            .client
-            .as_ref()
-            .map_or_else(|_| String::new(), endpoint::name),
+        endpoint: member.endpoint(),
         facts,
         findings,
     }
+}
+
+/// Returns the facts of the reachable members.
+fn known_facts(members: &[InspectedMember]) -> impl Iterator<Item = &Facts> {
+    members.iter().filter_map(|member| member.facts.as_ref())
 }
 
 impl Report {
@@ -129,37 +121,32 @@ impl Report {
         let obstacles = obstacles::find(members);
         let ready = !obstacles.iter().any(|obstacle| obstacle.blocks);
         let planner = Planner::new(members, connection_flags);
-        let known = members
-            .iter()
-            .filter_map(|member| member.facts.as_ref().ok());
         Self {
             ready,
-            cluster_version: known
-                .filter_map(|facts| facts.cluster_version.clone())
-                .next(),
+            cluster_version: known_facts(members).find_map(|facts| facts.cluster_version.clone()),
             auth,
             members: members.iter().map(InspectedMember::summary).collect(),
             obstacles,
             outcome: outcome::predict(members),
-            there: planner.migration(),
-            back: planner.rollback(),
+            migration: planner.migration(),
+            rollback: planner.rollback(),
         }
     }
 }
 
 impl InspectedMember {
     fn is_leader(&self) -> bool {
-        let result = self.facts.as_ref();
-        result.is_ok_and(|facts| facts.status.leader == self.id)
+        let facts = self.facts.as_ref();
+        facts.is_some_and(|facts| facts.status.leader == self.id)
     }
 
     fn is_learner(&self) -> bool {
-        let result = self.facts.as_ref();
-        result.is_ok_and(|facts| facts.status.is_learner)
+        let facts = self.facts.as_ref();
+        facts.is_some_and(|facts| facts.status.is_learner)
     }
 
     fn is_quorate(&self) -> bool {
-        self.facts.as_ref().is_ok_and(|facts| facts.is_quorate)
+        self.facts.as_ref().is_some_and(|facts| facts.is_quorate)
     }
 
     /// Returns the member's name, or its hexadecimal ID if it has no name yet.
@@ -172,7 +159,7 @@ impl InspectedMember {
     }
 
     fn summary(&self) -> MemberSummary {
-        let facts = self.facts.as_ref().ok();
+        let facts = self.facts.as_ref();
         let role = match facts {
             None => "unknown",
             Some(_) if self.is_leader() => "leader",

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_etcd_cli::table::size;
 use serde::Serialize;
 
-use super::InspectedMember;
 use super::facts::major_minor;
-use super::flags;
+use super::{InspectedMember, flags, known_facts};
 
 /// Largest data size that does not block a migration. Quorate keeps its data in memory, and above
 /// this size snapshots and startup take too long.
@@ -16,12 +15,13 @@ const DATA_BYTES_MAX: i64 = 8 << 30;
 /// The etcd 3 minor versions whose members Quorate can replace in place.
 const SUPPORTED_MINORS: std::ops::RangeInclusive<u64> = 5..=7;
 
-/// A migration blocker or an advisory note. `what` describes the problem.
+/// A migration blocker or an advisory note.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Obstacle {
     /// Names of the affected members; empty if the obstacle concerns the whole cluster.
     pub(super) members: Vec<String>,
-    pub(super) what: String,
+    #[serde(rename = "what")]
+    pub(super) problem: String,
     pub(super) remedy: String,
     /// Whether the remedy must be applied before migrating.
     pub(super) blocks: bool,
@@ -33,21 +33,11 @@ pub(super) struct Obstacle {
 struct Notes(BTreeMap<(bool, String, String), Vec<String>>);
 
 impl Notes {
-    fn add(
-        &mut self,
-        member: &InspectedMember,
-        blocks: bool,
-        problem: impl Into<String>,
-        remedy: &str,
-    ) {
+    /// Records an obstacle and returns its list of affected members, which starts empty.
+    fn add(&mut self, blocks: bool, problem: impl Into<String>, remedy: &str) -> &mut Vec<String> {
         // Negate `blocks` so that blockers sort first.
         let key = (!blocks, problem.into(), remedy.to_owned());
-        self.0.entry(key).or_default().push(member.display_name());
-    }
-
-    fn add_for_cluster(&mut self, blocks: bool, problem: impl Into<String>, remedy: &str) {
-        let key = (!blocks, problem.into(), remedy.to_owned());
-        self.0.entry(key).or_default();
+        self.0.entry(key).or_default()
     }
 }
 
@@ -61,7 +51,7 @@ pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
     let notes = notes.0.into_iter();
     let notes = notes.map(|((is_advisory, problem, remedy), members)| Obstacle {
         members,
-        what: problem,
+        problem,
         remedy,
         blocks: !is_advisory,
     });
@@ -69,66 +59,49 @@ pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
 }
 
 fn check_member(member: &InspectedMember, notes: &mut Notes) {
+    let mut add = |blocks: bool, problem: &str, remedy: &str| {
+        let members = notes.add(blocks, problem, remedy);
+        members.push(member.display_name());
+    };
     for finding in &member.findings {
-        notes.add(
-            member,
-            finding.is_critical,
-            &finding.problem,
-            &finding.remedy,
-        );
+        add(finding.is_critical, &finding.problem, &finding.remedy);
     }
-    let Ok(facts) = &member.facts else { return };
-    if facts.is_quorate {
+    let Some(facts) = member.facts.as_ref().filter(|facts| !facts.is_quorate) else {
         return;
-    }
+    };
     if member.is_learner() {
         let remedy = "none needed if it should stay a learner; otherwise run \
                       `quoratectl member promote` or `member remove`";
-        notes.add(
-            member,
-            false,
-            "is a learner, so the plan migrates it first",
-            remedy,
-        );
+        add(false, "is a learner, so the plan migrates it first", remedy);
     }
     let version = &facts.status.version;
     match facts.version() {
         Some((3, minor)) if SUPPORTED_MINORS.contains(&minor) => {}
-        Some(newer) if newer > (3, *SUPPORTED_MINORS.end()) => notes.add(
-            member,
-            true,
-            format!("etcd {version} is too new"),
-            "downgrade the cluster to 3.7: run `etcdctl downgrade enable 3.7`, then restart each \
-             member with etcd 3.7",
-        ),
-        Some((3, 4)) => notes.add(
-            member,
-            true,
-            format!("etcd {version} is too old"),
-            "upgrade to etcd 3.5 first, or stop all members and then start quorate on each data directory",
-        ),
-        _ => notes.add(
-            member,
-            true,
-            format!("etcd {version} is too old"),
-            "upgrade to etcd 3.5 first, one minor version at a time",
-        ),
+        Some(newer) if newer > (3, *SUPPORTED_MINORS.end()) => {
+            let remedy = "downgrade the cluster to 3.7: run `etcdctl downgrade enable 3.7`, then \
+                          restart each member with etcd 3.7";
+            add(true, &format!("etcd {version} is too new"), remedy);
+        }
+        Some((3, 4)) => {
+            let remedy = "upgrade to etcd 3.5 first, or stop all members and then start quorate on \
+                          each data directory";
+            add(true, &format!("etcd {version} is too old"), remedy);
+        }
+        _ => {
+            let remedy = "upgrade to etcd 3.5 first, one minor version at a time";
+            add(true, &format!("etcd {version} is too old"), remedy);
+        }
     }
     if facts.status.db_size_in_use > DATA_BYTES_MAX {
-        notes.add(
-            member,
-            true,
-            format!(
-                "has {} of data, which is too much for Quorate to keep in memory",
-                size(facts.status.db_size_in_use as u64)
-            ),
-            "reduce the data to less than 8 GiB: delete unneeded keys, then run `quoratectl \
-             compaction REVISION`",
-        );
+        let size = size(facts.status.db_size_in_use as u64);
+        let problem =
+            format!("has {size} of data, which is too much for Quorate to keep in memory");
+        let remedy = "reduce the data to less than 8 GiB: delete unneeded keys, then run \
+                      `quoratectl compaction REVISION`";
+        add(true, &problem, remedy);
     }
     let Some(arguments) = facts.command_line.as_deref().and_then(|line| line.get(1..)) else {
-        return notes.add(
-            member,
+        return add(
             false,
             "its flags cannot be checked, because /debug/vars does not report its command line",
             "start quorate with the same flags, environment variables and configuration files as \
@@ -136,50 +109,29 @@ fn check_member(member: &InspectedMember, notes: &mut Notes) {
         );
     };
     for flag in flags::rejected(arguments) {
-        notes.add(
-            member,
-            true,
-            format!(
-                "runs with --{flag}, but Quorate, like etcd 3.6, has no v2 API and no v2 proxy"
-            ),
-            "move the v2 clients to the v3 API, then restart etcd without the flag",
+        let problem = format!(
+            "runs with --{flag}, but Quorate, like etcd 3.6, has no v2 API and no v2 proxy"
         );
+        let remedy = "move the v2 clients to the v3 API, then restart etcd without the flag";
+        add(true, &problem, remedy);
     }
-    let listed = |names: Vec<&str>| {
-        let names: Vec<_> = names.iter().map(|name| format!("--{name}")).collect();
-        names.join(", ")
-    };
     let (_, dropped) = flags::for_restart(arguments);
     if !dropped.is_empty() {
-        let problem = format!(
-            "{} must not be passed when the member restarts",
-            listed(dropped)
-        );
-        notes.add(
-            member,
-            false,
-            problem,
-            "remove from the service configuration, as the commands below do",
-        );
+        let dropped = dropped.join(", --");
+        let problem = format!("--{dropped} must not be passed when the member restarts");
+        let remedy = "remove from the service configuration, as the commands below do";
+        add(false, &problem, remedy);
     }
     let ignored = flags::ignored(arguments);
     if !ignored.is_empty() {
-        let problem = format!("Quorate accepts but ignores {}", listed(ignored));
-        notes.add(
-            member,
-            false,
-            problem,
-            "none needed; see docs/reference/compatibility.md",
-        );
+        let problem = format!("Quorate accepts but ignores --{}", ignored.join(", --"));
+        let remedy = "none needed; see docs/reference/compatibility.md";
+        add(false, &problem, remedy);
     }
 }
 
 fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
-    let known = || {
-        members
-            .iter()
-            .filter_map(|member| member.facts.as_ref().ok())
-    };
+    let known = || known_facts(members);
     let mut versions: Vec<_> = known()
         .filter(|facts| !facts.is_quorate)
         .filter_map(|facts| facts.version())
@@ -187,7 +139,7 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
     versions.sort_unstable();
     versions.dedup();
     if let [lowest, .., highest] = versions[..] {
-        notes.add_for_cluster(
+        notes.add(
             true,
             format!(
                 "the cluster mixes etcd {}.{} and {}.{}",
@@ -207,7 +159,7 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
             .iter()
             .any(|version| Some(*version) != major_minor(&target))
     {
-        notes.add_for_cluster(
+        notes.add(
             true,
             format!("a downgrade to {target} is in progress"),
             "finish the downgrade, or run `quoratectl downgrade cancel`",
@@ -215,7 +167,7 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
     }
     let views: BTreeSet<_> = known().filter_map(|it| it.membership.as_ref()).collect();
     if views.len() > 1 {
-        notes.add_for_cluster(
+        notes.add(
             true,
             "the members disagree about the membership",
             "wait for any membership change to complete; otherwise compare `quoratectl member \
@@ -224,7 +176,7 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
     }
     let auth_revisions: BTreeSet<_> = known().filter_map(|it| it.auth_revision).collect();
     if auth_revisions.len() > 1 {
-        notes.add_for_cluster(
+        notes.add(
             false,
             "the members have different auth revisions, so with auth enabled they may reject \
              different writes",
@@ -233,7 +185,7 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
     }
     let voters = members.iter().filter(|member| !member.is_learner()).count();
     if voters < 3 {
-        notes.add_for_cluster(
+        notes.add(
             false,
             format!(
                 "with only {voters} voting member(s), the cluster is unavailable while one \

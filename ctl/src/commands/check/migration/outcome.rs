@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::InspectedMember;
 use super::facts::Facts;
+use super::{InspectedMember, known_facts};
 
 /// Maximum number of top-level v2 keys to list, which is enough to identify the application that
 /// owns them.
@@ -15,8 +15,7 @@ const V2_KEYS_SHOWN: usize = 20;
 
 /// Returns one message per prediction, or an empty list if no member runs etcd 3.5 or older.
 pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
-    let known = members.iter().filter_map(|it| it.facts.as_ref().ok());
-    let old: Vec<_> = known
+    let old: Vec<_> = known_facts(members)
         .filter(|facts| facts.version().is_some_and(|version| version <= (3, 5)))
         .collect();
     if old.is_empty() {
@@ -34,8 +33,7 @@ pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
 
 fn membership(members: &[InspectedMember]) -> String {
     // The role of an unreachable member is known only from another member's member list.
-    let known = members.iter().filter_map(|it| it.facts.as_ref().ok());
-    let listed = known.filter_map(|it| it.membership.as_ref()).next();
+    let listed = known_facts(members).find_map(|it| it.membership.as_ref());
     let role = |it: &InspectedMember| {
         it.is_learner() || listed.is_some_and(|list| list.get(&it.id) == Some(&true))
     };

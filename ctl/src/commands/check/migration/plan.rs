@@ -45,12 +45,12 @@ pub(super) struct Step {
     /// The member on whose machine the step runs; empty if it can run anywhere.
     pub(super) member: String,
     #[serde(rename = "do")]
-    pub(super) act: Action,
+    pub(super) action: Action,
     /// The binary and its arguments.
     pub(super) command: Vec<String>,
     /// Text that the command's output must contain for every member before the next step.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) shows: Option<&'static str>,
+    #[serde(rename = "shows", skip_serializing_if = "Option::is_none")]
+    pub(super) expected_output: Option<&'static str>,
 }
 
 /// The kind of action that a step requires from the operator.
@@ -125,10 +125,7 @@ impl<'a> Planner<'a> {
     /// Returns the lowest version among the members that still run etcd, or `COMPATIBLE_VERSION` if
     /// there are none.
     pub(super) fn original_version(&self) -> (u64, u64) {
-        let known = self
-            .order
-            .iter()
-            .filter_map(|member| member.facts.as_ref().ok());
+        let known = self.order.iter().filter_map(|member| member.facts.as_ref());
         let etcds = known.filter(|facts| !facts.is_quorate);
         etcds
             .filter_map(|facts| facts.version())
@@ -154,7 +151,7 @@ impl<'a> Planner<'a> {
         vec![
             Step::new("", Action::Await, enable),
             Step {
-                shows: Some(downgrade.expected_output),
+                expected_output: Some(downgrade.expected_output),
                 ..Step::new("", Action::Await, status)
             },
         ]
@@ -168,7 +165,7 @@ impl<'a> Planner<'a> {
     }
 
     fn replace(&self, member: &InspectedMember, binary: &str) -> Vec<Step> {
-        let known = member.facts.as_ref().ok();
+        let known = member.facts.as_ref();
         let line = known.and_then(|facts| facts.command_line.as_deref());
         let (arguments, _) =
             flags::for_restart(line.and_then(|line| line.get(1..)).unwrap_or_default());
@@ -217,7 +214,7 @@ impl<'a> Planner<'a> {
 /// Returns the path of a member's etcd binary, if the member still runs etcd and reports its
 /// command line.
 fn etcd_binary(member: &InspectedMember) -> Option<&str> {
-    let facts = member.facts.as_ref().ok()?;
+    let facts = member.facts.as_ref()?;
     let line = facts.command_line.as_deref()?;
     line.first()
         .filter(|_| !facts.is_quorate)
@@ -225,12 +222,12 @@ fn etcd_binary(member: &InspectedMember) -> Option<&str> {
 }
 
 impl Step {
-    fn new(member: &str, act: Action, command: Vec<String>) -> Self {
+    fn new(member: &str, action: Action, command: Vec<String>) -> Self {
         Self {
             member: member.to_owned(),
-            act,
+            action,
             command,
-            shows: None,
+            expected_output: None,
         }
     }
 

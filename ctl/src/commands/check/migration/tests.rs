@@ -29,7 +29,7 @@ fn member(id: u64, version: &str, flags: &str) -> InspectedMember {
         name: format!("m{id}"),
         endpoint: format!("http://10.0.0.{id}:2379"),
         findings: diagnosis::diagnose_member(&state, 0, 0),
-        facts: Ok(Facts::parse(&state, &versions, &variables)),
+        facts: Some(Facts::parse(&state, &versions, &variables)),
     }
 }
 
@@ -40,14 +40,14 @@ fn cluster(version: &str) -> Vec<InspectedMember> {
 
 fn unreachable_member(id: u64) -> InspectedMember {
     InspectedMember {
-        facts: Err(()),
+        facts: None,
         findings: vec![diagnosis::diagnose_unreachable("connection refused", id)],
         ..member(id, "3.7.4", "--data-dir=a")
     }
 }
 
 fn quorate(mut member: InspectedMember) -> InspectedMember {
-    if let Ok(facts) = &mut member.facts {
+    if let Some(facts) = &mut member.facts {
         facts.is_quorate = true;
     }
     member
@@ -58,7 +58,7 @@ fn assert_blockers(members: &[InspectedMember], expected: Expect) {
     let report = Report::new(members, None, &[]);
     let blocking = report.obstacles.iter().filter(|obstacle| obstacle.blocks);
     let lines: Vec<_> = blocking
-        .map(|obstacle| format!("{}: {}", obstacle.members.join(","), obstacle.what))
+        .map(|obstacle| format!("{}: {}", obstacle.members.join(","), obstacle.problem))
         .collect();
     assert_eq!(report.ready, lines.is_empty());
     expected.assert_eq(&lines.join("\n"));
@@ -108,8 +108,8 @@ fn healthy_cluster_gets_migration_and_rollback_steps() {
 fn rollback_downgrades_one_minor_version_at_a_time() {
     let back = |version| {
         let report = Report::new(&cluster(version), None, &[]);
-        let starts_and_downgrades = report.back.iter().filter(|step| {
-            step.act == plan::Action::Start && step.member == "m1"
+        let starts_and_downgrades = report.rollback.iter().filter(|step| {
+            step.action == plan::Action::Start && step.member == "m1"
                 || step.shell_command().contains("downgrade")
         });
         let lines = starts_and_downgrades.map(|step| {
@@ -199,7 +199,7 @@ fn advisory_notes_do_not_block() {
     assert!(report.ready);
     let notes = report.obstacles.iter();
     let notes: Vec<_> = notes
-        .map(|note| format!("{}: {}", note.members.join(","), note.what))
+        .map(|note| format!("{}: {}", note.members.join(","), note.problem))
         .collect();
     expect![[r#"
         m1: --force-new-cluster must not be passed when the member restarts
@@ -217,17 +217,17 @@ fn migrated_members_are_skipped() {
     members.push(member(4, "3.6.17", "--data-dir=a"));
     let report = Report::new(&members, None, &[]);
     assert!(report.ready, "{:?}", report.obstacles);
-    let starts = report.there.iter();
-    let starts = starts.filter(|step| step.act == plan::Action::Start);
+    let starts = report.migration.iter();
+    let starts = starts.filter(|step| step.action == plan::Action::Start);
     let migrated: Vec<_> = starts.map(|step| step.member.as_str()).collect();
     assert_eq!(migrated, ["m3", "m4", "m1"]);
     let all: Vec<_> = cluster("3.7.4").into_iter().map(quorate).collect();
     let report = Report::new(&all, None, &[]);
-    assert!(report.ready && report.there.is_empty());
+    assert!(report.ready && report.migration.is_empty());
     let back = report
-        .back
+        .rollback
         .iter()
-        .find(|step| step.act == plan::Action::Start);
+        .find(|step| step.action == plan::Action::Start);
     assert_eq!(
         back.unwrap().shell_command(),
         "etcd --name m2 --data-dir=/var/lib/etcd"
@@ -239,7 +239,7 @@ fn plan_sends_only_status_requests_to_learners() {
     let mut members = cluster("3.5.16");
     members[2].facts.as_mut().unwrap().status.is_learner = true;
     let report = Report::new(&members, None, &[]);
-    let lines = report.there.iter().map(Step::shell_command);
+    let lines = report.migration.iter().map(Step::shell_command);
     let lines: Vec<_> = lines.filter(|line| line.contains("10.0.0.3")).collect();
     assert_eq!(
         lines,

@@ -25,7 +25,7 @@ pub(super) fn render(report: &Report) -> String {
                 none if none.is_empty() => none,
                 members => format!("{}: ", members.escape_debug()),
             };
-            let problem = obstacle.what.escape_debug();
+            let problem = obstacle.problem.escape_debug();
             text += &format!("  {members}{problem}\n    remedy: {}\n", obstacle.remedy);
         }
     }
@@ -41,18 +41,17 @@ pub(super) fn render(report: &Report) -> String {
     } else {
         " (after resolving the blockers)"
     };
-    if report.there.is_empty() {
+    if report.migration.is_empty() {
         text += "\nAll members already run Quorate.\n";
     } else {
-        text += &format!("\nMigration steps{when}:\n{}", steps(&report.there, "etcd"));
-    }
-    if !report.there.is_empty() {
+        let steps = steps(&report.migration, "etcd");
+        text += &format!("\nMigration steps{when}:\n{steps}");
         text += "\n\
              Rollback while at least one member still runs etcd: restart the migrated members \
              with etcd.\n";
     }
     text += "\nRollback after all members run Quorate:\n";
-    text + &steps(&report.back, "the member")
+    text + &steps(&report.rollback, "the member")
 }
 
 fn heading(report: &Report) -> String {
@@ -109,7 +108,7 @@ fn steps(steps: &[Step], current_server: &str) -> String {
             false => format!("  {number}. "),
         };
         let line = step.shell_command();
-        text += &match step.act {
+        text += &match step.action {
             Action::Run => format!("{prefix}{line}\n"),
             Action::Stop => format!(
                 "{prefix}{}: stop {current_server} (systemctl stop, or SIGTERM), then restart its service \
@@ -123,14 +122,14 @@ fn steps(steps: &[Step], current_server: &str) -> String {
                 )
             }
             Action::Start => format!("{prefix}  {line}\n"),
-            Action::Await => match step.shows {
+            Action::Await => match step.expected_output {
                 Some(expected) => {
                     format!("{prefix}repeat until every member shows {expected}: {line}\n")
                 }
                 None => format!("{prefix}repeat until it succeeds: {line}\n"),
             },
         };
-        continues_item = matches!(step.act, Action::Stop | Action::Start);
+        continues_item = matches!(step.action, Action::Stop | Action::Start);
     }
     text
 }
