@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::{KeyVersion, event_version};
 use super::octets::Octets;
 use super::response::{Body, BodySender, StreamClosed, stream};
-use crate::range::{NO_END, key_request, prefix_end, range_start};
+use crate::range::{NO_END, continue_after, key_request, prefix_end, range_start};
 
 /// Number of keys per range request during a search. etcd counts all remaining keys on every
 /// request, so smaller pages would be slower.
@@ -192,10 +192,7 @@ async fn stream_matches(
         };
         let total = searched + page.count;
         searched += page.kvs.len() as i64;
-        request.revision = page.header.map_or(0, |header| header.revision);
-        if let Some(last) = page.kvs.last() {
-            request.key = [&last.key[..], &[0]].concat().into();
-        }
+        continue_after(&page, &mut request);
         let keys = page.kvs.into_iter().map(|kv| Octets(kv.key.into()));
         let keys = keys.filter(|key| contains(&key.0, &text));
         let keys: Vec<Octets> = keys.take(query.limit - found).collect();
@@ -224,7 +221,30 @@ fn contains(key: &[u8], text: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt as _;
+
     use super::*;
+    use crate::console::mock_kv::{MockKv, REVISION};
+
+    #[tokio::test]
+    async fn search_reads_every_page_at_one_revision() {
+        let keys = (0..=SEARCH_PAGE_KEYS).map(|number| format!("/{number:05}").into_bytes());
+        let mock = MockKv::new(keys, 0);
+        let client = Arc::new(mock.serve().await);
+        // A search at the latest revision (0) is pinned to the revision of its first page.
+        for (revision, expected) in [(3, [3, 3]), (0, [0, REVISION])] {
+            let query = SearchRequest {
+                from: Octets(b"/".to_vec()),
+                to: None,
+                text: Octets(b"no match".to_vec()),
+                revision,
+                limit: 1,
+            };
+            search(Arc::clone(&client), query).collect().await.unwrap();
+            let requested = std::mem::take(&mut *mock.requested_revisions.lock().unwrap());
+            assert_eq!(requested, expected);
+        }
+    }
 
     #[test]
     fn search_ignores_ascii_case() {
