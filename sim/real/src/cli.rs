@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Mutex;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -115,12 +115,13 @@ impl Run {
         }
         let started = Instant::now();
         let (next, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let reports = Mutex::new(vec![Value::Null; runs.len()]);
+        let reports = vec![OnceLock::new(); runs.len()];
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
-                    while let Some((row, server)) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let index = row * servers.len() + server;
+                    let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+                    for index in indexes.take_while(|index| *index < runs.len()) {
+                        let (row, server) = &runs[index];
                         let (scenario, server) = (&scenarios[*row], &servers[*server]);
                         let report = self.run_on_server(scenario, rows[*row].seed, server);
                         let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
@@ -128,22 +129,13 @@ impl Run {
                         if self.json {
                             println!("{report}");
                         }
-                        let run = runs
-                            .iter()
-                            .position(|(row, at)| row * servers.len() + at == index);
-                        let run = run.expect("the job was taken from `runs`");
-                        reports
-                            .lock()
-                            .expect("no worker panics while holding the lock")[run] = report;
+                        reports[index].get_or_init(|| report);
                     }
                 });
             }
         });
-        let reports = reports
-            .into_inner()
-            .expect("no worker panics while holding the lock");
         for ((row, _), report) in runs.iter().zip(&reports) {
-            rows[*row].cells.push(Cell::from_report(report));
+            rows[*row].cells.extend(report.get().map(Cell::from_report));
         }
         let names: Vec<_> = servers.iter().map(|server| &*server.name).collect();
         if self.json {

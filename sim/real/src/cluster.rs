@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_testkit::{Member, Signal, initial_cluster};
+
 pub use crate::compat::cluster::*;
 use crate::network::{Host, LinkQuality, Network};
-use crate::process::Process;
-use crate::server::{MemberFlags, Server};
+use crate::server::Server;
 
 /// The size of a member's tmpfs while no full-disk fault is active.
 const DISK_BYTES: u64 = 1 << 30;
@@ -47,9 +48,7 @@ pub enum LinkFault {
 
 struct Machine {
     host: Host,
-    name: String,
-    data: PathBuf,
-    process: Process,
+    member: Member,
     state: State,
     /// Whether the machine is disconnected from all peers and clients, to simulate power loss.
     is_powered_off: bool,
@@ -99,15 +98,17 @@ impl Cluster {
     fn new_machine(&mut self, host: Host, disk: Option<PathBuf>) -> Machine {
         self.members_created += 1;
         let name = format!("m{}", self.members_created);
-        let directory = disk.as_deref().unwrap_or(&self.directory);
-        let mut command = host.command();
-        command.push(self.server.binary.to_string_lossy().into_owned());
-        let log = self.directory.join(format!("{name}.log"));
+        let mut member = Member::new(&self.server.binary, &self.directory, &name)
+            .with_host(&host.address)
+            .with_flag("--initial-cluster-token", "scenario")
+            .with_args(&self.server.flags);
+        member.wrapper = host.command();
+        if let Some(disk) = &disk {
+            member.data_dir = disk.join(&name);
+        }
         Machine {
-            data: directory.join(&name),
-            process: Process::new(command, Vec::new(), log),
             host,
-            name,
+            member,
             state: State::Down,
             is_powered_off: false,
             disk,
@@ -117,10 +118,10 @@ impl Cluster {
     /// Mounts a separate tmpfs for each machine, which [`Self::fill_disk`] can shrink.
     pub fn limit_disks(&mut self) -> Result<(), String> {
         for machine in &mut self.machines {
-            let disk = self.directory.join(format!("disk-{}", machine.name));
+            let disk = self.directory.join(format!("disk-{}", machine.member.name));
             std::fs::create_dir(&disk).map_err(|error| format!("{}: {error}", disk.display()))?;
             mount(&disk, &format!("size={DISK_BYTES}"))?;
-            machine.data = disk.join(&machine.name);
+            machine.member.data_dir = disk.join(&machine.member.name);
             machine.disk = Some(disk);
         }
         Ok(())
@@ -149,28 +150,17 @@ impl Cluster {
 
     /// Starts all initial members as a new cluster.
     pub fn bootstrap(&mut self) -> Result<(), String> {
-        let pair = |index| format!("{}={}", self.name(index), self.peer_url(index));
-        let initial: Vec<_> = (0..self.size()).map(pair).collect();
-        let initial = initial.join(",");
+        let initial = initial_cluster(self.machines.iter().map(|machine| &machine.member));
         (0..self.size()).try_for_each(|index| self.launch(index, &initial, "new"))
     }
 
     /// Starts a member for the first time, with `initial` as `--initial-cluster` and `state` as
     /// `--initial-cluster-state`.
     pub fn launch(&mut self, index: usize, initial: &str, state: &str) -> Result<(), String> {
-        let (peer_url, client_url) = (self.peer_url(index), self.client_url(index));
         let machine = &mut self.machines[index];
-        let member_flags = MemberFlags {
-            name: &machine.name,
-            data: &machine.data,
-            peer_url: &peer_url,
-            client_url: &client_url,
-            token: "scenario",
-        };
-        let mut arguments = member_flags.arguments(initial, state);
-        arguments.extend_from_slice(&self.server.flags);
-        machine.process.set_arguments(arguments);
-        machine.process.start()?;
+        machine.member.initial_cluster = Some(initial.to_owned());
+        machine.member.initial_cluster_state = if state == "new" { "new" } else { "existing" };
+        machine.member.try_launch()?;
         machine.state = State::Up;
         Ok(())
     }
@@ -179,9 +169,9 @@ impl Cluster {
     /// [`Self::launch`] to start the new member.
     pub fn replace(&mut self, index: usize) {
         let old = &mut self.machines[index];
-        old.process.kill();
-        let (host, disk, data) = (old.host.clone(), old.disk.clone(), old.data.clone());
-        let _ = std::fs::remove_dir_all(data);
+        old.member.kill();
+        let _ = std::fs::remove_dir_all(&old.member.data_dir);
+        let (host, disk) = (old.host.clone(), old.disk.clone());
         let is_powered_off = old.is_powered_off;
         let machine = self.new_machine(host, disk);
         self.machines[index] = Machine {
@@ -197,12 +187,12 @@ impl Cluster {
 
     /// Returns a member's name.
     pub fn name(&self, index: usize) -> &str {
-        &self.machines[index].name
+        &self.machines[index].member.name
     }
 
     /// Returns a member's data directory.
     pub fn data(&self, index: usize) -> &Path {
-        &self.machines[index].data
+        &self.machines[index].member.data_dir
     }
 
     /// Returns the state of a member's process.
@@ -212,18 +202,18 @@ impl Cluster {
 
     /// Returns a member's client URL.
     pub fn client_url(&self, index: usize) -> String {
-        format!("http://{}:2379", self.machines[index].host.address)
+        self.machines[index].member.client_url.clone()
     }
 
     /// Returns a member's peer URL.
     pub fn peer_url(&self, index: usize) -> String {
-        format!("http://{}:2380", self.machines[index].host.address)
+        self.machines[index].member.peer_url.clone()
     }
 
     /// Kills a member's process with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         let machine = &mut self.machines[index];
-        machine.process.kill();
+        machine.member.kill();
         machine.state = State::Down;
     }
 
@@ -243,7 +233,7 @@ impl Cluster {
         }
         let machine = &mut self.machines[index];
         if machine.state == State::Down {
-            machine.process.start()?;
+            machine.member.try_launch()?;
             machine.state = State::Up;
         }
         Ok(())
@@ -253,11 +243,11 @@ impl Cluster {
     pub fn pause(&mut self, index: usize, is_paused: bool) {
         let machine = &mut self.machines[index];
         let (from, to, signal) = match is_paused {
-            true => (State::Up, State::Paused, "-STOP"),
-            false => (State::Paused, State::Up, "-CONT"),
+            true => (State::Up, State::Paused, Signal::STOP),
+            false => (State::Paused, State::Up, Signal::CONT),
         };
         if machine.state == from {
-            machine.process.signal(signal);
+            machine.member.signal(signal);
             machine.state = to;
         }
     }
@@ -266,14 +256,12 @@ impl Cluster {
     /// reason.
     pub fn poll_exit(&mut self, index: usize) -> Option<String> {
         let machine = &mut self.machines[index];
-        let status = machine
-            .process
-            .exit_status()
-            .filter(|_| machine.state == State::Up)?;
-        let reason = machine.process.exit_reason();
-        machine.process.kill();
+        let status = machine.member.exit_status();
+        let status = status.filter(|_| machine.state == State::Up)?;
+        let reason = machine.member.log().exit_reason();
+        machine.member.kill();
         machine.state = State::Down;
-        Some(format!("{} exited ({status}): {reason}", machine.name))
+        Some(format!("{} exited ({status}): {reason}", self.name(index)))
     }
 
     /// Resets all TCP connections of a machine.
@@ -356,7 +344,7 @@ impl LinkFault {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for machine in &mut self.machines {
-            machine.process.kill();
+            machine.member.kill();
             if let Some(disk) = &machine.disk {
                 let _ = Command::new("umount").arg(disk).output();
             }
@@ -384,14 +372,7 @@ fn used_bytes(directory: &Path) -> Result<u64, String> {
         .output()
         .map_err(|error| format!("df: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let bytes = text
-        .lines()
-        .nth(1)
-        .and_then(|line| line.trim().parse().ok());
-    bytes.ok_or_else(|| {
-        format!(
-            "cannot parse the output of df for {}: {text:?}",
-            directory.display()
-        )
-    })
+    let bytes = text.lines().nth(1).unwrap_or_default().trim().parse();
+    let directory = directory.display();
+    bytes.map_err(|_| format!("cannot parse the output of df for {directory}: {text:?}"))
 }

@@ -6,7 +6,20 @@
 //!   clients from sim/clients ─► members ─► WALs ─► checkers, history, HTML report
 //! ```
 //!
-//! Only [`world`] depends on scenarios. `quorate-bench` uses the other modules to run its clusters.
+//! Only [`world`] depends on scenarios. `quorate-bench` also uses [`network`] and [`operator`], and
+//! `quorate-testkit` starts the processes.
+//!
+//! A run starts by resolving a scenario and a seed to a fault plan. This step needs no privileges,
+//! and it fails for a scenario that real processes cannot reproduce:
+//!
+//! ```
+//! use quorate_sim_real::world::resolve_scenario;
+//!
+//! let scenarios = quorate_sim::scenario::find("../../scenarios").unwrap();
+//! let results: Vec<_> = scenarios.iter().map(|it| resolve_scenario(it, 0)).collect();
+//! assert!(results.iter().flatten().any(|it| !it.options.plan.is_empty()));
+//! assert!(results.iter().any(Result::is_err));
+//! ```
 #![forbid(unsafe_code)]
 
 pub mod cluster;
@@ -14,7 +27,9 @@ mod compat;
 pub mod logs;
 pub mod network;
 pub mod operator;
+#[doc(hidden)]
 pub mod process;
+#[doc(hidden)]
 pub mod retry;
 pub mod server;
 pub mod world;

@@ -93,10 +93,8 @@ mod tests {
                 vote: 1,
                 commit: 2,
             }),
-            install: None,
-            snapshot: None,
-            purge_before: None,
             must_sync: true,
+            ..Write::default()
         };
         log.append(&write).unwrap();
         log.sync().unwrap();
@@ -111,7 +109,7 @@ mod tests {
         let before: Vec<_> = fs::read_dir(&files).unwrap().collect();
         assert_eq!(read(directory.path()).unwrap(), entries);
         assert_eq!(fs::read_dir(&files).unwrap().count(), before.len());
-        let absent = read(&directory.path().join("nobody")).unwrap_err();
-        assert!(absent.contains("nobody/member/wal"), "{absent}");
+        let absent = read(&directory.path().join("missing")).unwrap_err();
+        assert!(absent.contains("missing/member/wal"), "{absent}");
     }
 }

@@ -11,10 +11,10 @@ use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use tonic::Status;
+use quorate_testkit::requests;
+use quorate_testkit::retry::{until, until_with_attempt_timeout};
 use tonic::transport::{Channel, Endpoint};
-
-use crate::retry::{until, until_with_attempt_timeout};
+use tonic::{Response, Status};
 
 /// How long to wait for one member's response before trying the next member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,8 +29,22 @@ pub fn channel(url: &str) -> Result<Channel, String> {
         .connect_lazy())
 }
 
-fn describe_error(url: &str) -> impl Fn(Status) -> String {
-    move |status| format!("{url}: {}", status.message())
+/// Unwraps the response of the member at `url`, or describes its error.
+fn unwrap_response<T>(url: &str, result: Result<Response<T>, Status>) -> Result<T, String> {
+    let response = result.map_err(|status| format!("{url}: {}", status.message()))?;
+    Ok(response.into_inner())
+}
+
+/// Succeeds if the call did, or if its error ends with `already_done`.
+fn ensure_done<T>(
+    url: &str,
+    result: Result<Response<T>, Status>,
+    already_done: &str,
+) -> Result<(), String> {
+    match result {
+        Err(status) if status.message().ends_with(already_done) => Ok(()),
+        result => unwrap_response(url, result).map(drop),
+    }
 }
 
 /// Tries `send` on each member in round-robin order until it succeeds or the overall timeout
@@ -40,8 +54,7 @@ async fn retry_on_any_member<T>(
     urls: &[String],
     send: impl AsyncFn(&str) -> Result<T, String>,
 ) -> Result<T, String> {
-    let round_timeout =
-        MEMBER_TIMEOUT * (u32::try_from(urls.len()).expect("the member count fits in a u32") + 1);
+    let round_timeout = MEMBER_TIMEOUT * (urls.len() as u32 + 1);
     until_with_attempt_timeout(description, round_timeout, async || {
         let mut last_error = "no member to send the request to".to_string();
         for url in urls {
@@ -60,11 +73,7 @@ async fn retry_on_any_member<T>(
 pub async fn list(url: &str) -> Result<Vec<pb::Member>, String> {
     let mut client = ClusterClient::new(channel(url)?);
     let request = pb::MemberListRequest { linearizable: true };
-    let response = client
-        .member_list(request)
-        .await
-        .map_err(describe_error(url))?;
-    Ok(response.into_inner().members)
+    Ok(unwrap_response(url, client.member_list(request).await)?.members)
 }
 
 /// Adds a learner, and returns its ID and the new member list.
@@ -87,11 +96,7 @@ pub async fn add_learner(
             peer_urls: vec![peer_url.to_string()],
             is_learner: true,
         };
-        let response = client
-            .member_add(request)
-            .await
-            .map_err(describe_error(url))?;
-        let members = response.into_inner().members;
+        let members = unwrap_response(url, client.member_add(request).await)?.members;
         let id = find_learner(&members).ok_or("the new member is missing from the member list")?;
         Ok((id, members))
     })
@@ -102,12 +107,8 @@ pub async fn add_learner(
 pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
     retry_on_any_member("promoting a learner", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
-        match client.member_promote(pb::MemberPromoteRequest { id }).await {
-            Err(status) if !status.message().ends_with("only promote a learner member") => {
-                Err(describe_error(url)(status))
-            }
-            _ => Ok(()),
-        }
+        let result = client.member_promote(pb::MemberPromoteRequest { id }).await;
+        ensure_done(url, result, "only promote a learner member")
     })
     .await
 }
@@ -116,12 +117,8 @@ pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
 pub async fn remove(urls: &[String], id: u64) -> Result<(), String> {
     retry_on_any_member("removing a member", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
-        match client.member_remove(pb::MemberRemoveRequest { id }).await {
-            Err(status) if !status.message().ends_with("member not found") => {
-                Err(describe_error(url)(status))
-            }
-            _ => Ok(()),
-        }
+        let result = client.member_remove(pb::MemberRemoveRequest { id }).await;
+        ensure_done(url, result, "member not found")
     })
     .await
 }
@@ -129,8 +126,7 @@ pub async fn remove(urls: &[String], id: u64) -> Result<(), String> {
 /// Returns the `Status` response of the member at `url`.
 pub async fn status(url: &str) -> Result<pb::StatusResponse, String> {
     let mut client = MaintenanceClient::new(channel(url)?);
-    let response = client.status(pb::StatusRequest {}).await;
-    Ok(response.map_err(describe_error(url))?.into_inner())
+    unwrap_response(url, client.status(pb::StatusRequest {}).await)
 }
 
 /// Waits until a member reports that it is the leader, and returns its ID.
@@ -155,11 +151,7 @@ pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> 
         }
         let mut client = MaintenanceClient::new(channel(url)?);
         let request = pb::MoveLeaderRequest { target_id };
-        client
-            .move_leader(request)
-            .await
-            .map_err(describe_error(url))?;
-        Ok(())
+        unwrap_response(url, client.move_leader(request).await).map(drop)
     })
     .await
 }
@@ -172,12 +164,8 @@ pub async fn revision(urls: &[String]) -> Result<i64, String> {
 /// Performs a linearizable read on the member at `url`, and returns the response's revision.
 pub async fn read(url: &str) -> Result<i64, String> {
     let mut client = KvClient::new(channel(url)?);
-    let get = pb::RangeRequest {
-        key: "probe".into(),
-        ..Default::default()
-    };
-    let response = client.range(get).await.map_err(describe_error(url))?;
-    let header = response.into_inner().header;
+    let get = requests::get("probe");
+    let header = unwrap_response(url, client.range(get).await)?.header;
     Ok(header.map_or(0, |header| header.revision))
 }
 
@@ -185,13 +173,8 @@ pub async fn read(url: &str) -> Result<i64, String> {
 /// taken effect even if this returns an error.
 pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
     let mut client = KvClient::new(channel(url)?);
-    let put = pb::PutRequest {
-        key: key.to_string().into(),
-        value: value.to_vec().into(),
-        ..Default::default()
-    };
-    let response = client.put(put).await.map_err(describe_error(url))?;
-    let header = response.into_inner().header;
+    let put = requests::put(key, value);
+    let header = unwrap_response(url, client.put(put).await)?.header;
     Ok(header.map_or(0, |header| header.revision))
 }
 
@@ -199,16 +182,9 @@ pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
 pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
     retry_on_any_member("compacting", urls, async |url| {
         let mut client = KvClient::new(channel(url)?);
-        let request = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        match client.compact(request).await {
-            Err(status) if !status.message().ends_with("has been compacted") => {
-                Err(describe_error(url)(status))
-            }
-            _ => Ok(()),
-        }
+        let request = requests::physical_compaction(revision);
+        let result = client.compact(request).await;
+        ensure_done(url, result, "has been compacted")
     })
     .await
 }
@@ -218,7 +194,7 @@ pub async fn defragment(url: &str) -> Result<(), String> {
     until("defragmenting a member", async || {
         let mut client = MaintenanceClient::new(channel(url)?);
         let done = client.defragment(pb::DefragmentRequest {}).await;
-        done.map(|_| ()).map_err(describe_error(url))
+        unwrap_response(url, done).map(drop)
     })
     .await
 }
@@ -234,9 +210,7 @@ pub async fn alarms(urls: &[String]) -> Result<Vec<pb::AlarmMember>, String> {
 /// Disarms one alarm.
 pub async fn disarm(urls: &[String], target: pb::AlarmMember) -> Result<(), String> {
     retry_on_any_member("disarming an alarm", urls, async |url| {
-        alarm(url, AlarmAction::Deactivate, target)
-            .await
-            .map(|_| ())
+        alarm(url, AlarmAction::Deactivate, target).await.map(drop)
     })
     .await
 }
@@ -252,8 +226,7 @@ async fn alarm(
         member_id: target.member_id,
         alarm: target.alarm,
     };
-    let response = client.alarm(request).await.map_err(describe_error(url))?;
-    Ok(response.into_inner().alarms)
+    Ok(unwrap_response(url, client.alarm(request).await)?.alarms)
 }
 
 /// Formats the `--initial-cluster` value for a joining member. `own_name` is needed because a

@@ -1,16 +1,17 @@
-//! Starts, signals and kills one server process, and captures its output in a log file.
+//! The released interface for running a server process. New code uses [`quorate_testkit::Member`].
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
+
+use quorate_testkit::Log;
 
 /// A server process that can be restarted with the same arguments. Dropping it kills the process.
 pub struct Process {
     /// An optional wrapper command, followed by the server binary.
     command: Vec<String>,
     arguments: Vec<String>,
-    log: PathBuf,
-    child: Option<Child>,
+    log: Log,
+    child: Option<quorate_testkit::Process>,
 }
 
 impl Process {
@@ -21,7 +22,7 @@ impl Process {
         Self {
             command,
             arguments,
-            log,
+            log: Log::new(log),
             child: None,
         }
     }
@@ -49,90 +50,50 @@ impl Process {
 
     /// Starts the process. Panics if it was already started and has not been killed since.
     pub fn start(&mut self) -> Result<(), String> {
-        assert!(
-            self.child.is_none(),
-            "the previous process must be killed before a restart"
-        );
-        let fail = |error: std::io::Error| format!("{}: {error}", self.command.join(" "));
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .map_err(fail)?;
-        let stderr = log.try_clone().map_err(fail)?;
+        assert!(self.child.is_none(), "the process is already running");
         let mut command = Command::new(&self.command[0]);
-        command
-            .args(&self.command[1..])
-            .args(&self.arguments)
-            .stdin(Stdio::null())
-            .stdout(log)
-            .stderr(stderr);
-        self.child = Some(command.spawn().map_err(fail)?);
+        command.args(&self.command[1..]).args(&self.arguments);
+        let child = quorate_testkit::Process::try_spawn(&mut command, self.log.path())?;
+        self.child = Some(child);
         Ok(())
     }
 
     /// Returns the process ID, or `None` before a start and after a kill.
     pub fn id(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.child.as_ref().map(quorate_testkit::Process::id)
     }
 
     /// Returns the path of the file that captures the process's stdout and stderr.
     pub fn log(&self) -> &Path {
-        &self.log
+        self.log.path()
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.child = None;
     }
 
     /// Sends a signal, such as `-TERM`, `-STOP` or `-CONT`.
     pub fn signal(&self, signal: &str) {
-        if let Some(child) = &self.child {
-            let _ = Command::new("kill")
-                .args([signal, &child.id().to_string()])
-                .status();
+        if let Some(id) = self.id() {
+            let id = id.to_string();
+            let _ = Command::new("kill").args([signal, &id]).status();
         }
     }
 
     /// Returns the exit status if the process has exited since it was started. Does not block.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child
-            .as_mut()
-            .and_then(|child| child.try_wait().ok().flatten())
+        self.child.as_mut()?.exit_status()
     }
 
     /// Returns the log line that best explains an exit: the last panic or fatal message, otherwise
     /// the last error, otherwise the last line.
     pub fn exit_reason(&self) -> String {
-        let text = std::fs::read(&self.log).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let last = |matches: &dyn Fn(&str) -> bool| text.lines().rev().find(|line| matches(line));
-        let found = last(&|line| {
-            line.starts_with("panic: ")
-                || line.contains("panicked at")
-                || line.contains("\"fatal\"")
-        });
-        let found = found.or_else(|| last(&|line| line.contains("\"level\":\"error\"")));
-        found
-            .or_else(|| last(&|_| true))
-            .unwrap_or_default()
-            .to_owned()
+        self.log.exit_reason()
     }
 
     /// Returns the last 12 lines of the process's log.
     pub fn last_lines(&self) -> String {
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<_> = text.lines().rev().take(12).collect();
-        lines.into_iter().rev().collect::<Vec<_>>().join("\n")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
+        self.log.last_lines()
     }
 }

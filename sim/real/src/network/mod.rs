@@ -119,13 +119,9 @@ impl Network {
             switch,
         };
         let tap = network.create_tap("clients")?;
-        run(&format!(
-            "ip link set clients address {}",
-            format_mac(CLIENT_HOST)
-        ))?;
-        run(&format!(
-            "ip address add 10.77.0.{CLIENT_HOST}/24 dev clients"
-        ))?;
+        let (mac, address) = (format_mac(CLIENT_HOST), format!("10.77.0.{CLIENT_HOST}"));
+        run(&format!("ip link set clients address {mac}"))?;
+        run(&format!("ip address add {address}/24 dev clients"))?;
         run("ip link set clients up")?;
         network.attach(CLIENT_HOST, tap);
         Ok(network)
@@ -167,10 +163,8 @@ impl Network {
         let (name, address) = (format!("host{number}"), format!("10.77.0.{number}"));
         let tap = self.create_tap(&format!("port{number}"))?;
         run(&format!("ip netns add {name}"))?;
-        run(&format!(
-            "ip link set port{number} address {}",
-            format_mac(number)
-        ))?;
+        let mac = format_mac(number);
+        run(&format!("ip link set port{number} address {mac}"))?;
         run(&format!("ip link set port{number} netns {name} name eth0"))?;
         run(&format!("ip -n {name} address add {address}/24 dev eth0"))?;
         run(&format!("ip -n {name} link set eth0 up"))?;

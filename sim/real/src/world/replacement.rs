@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
+use quorate_testkit::retry::until;
 
 use super::journal::{Journal, JournalEvent};
 use crate::cluster::Cluster;
 use crate::operator::{add_learner, initial_cluster, list, promote, remove};
-use crate::retry::until;
 
 /// The interval between checks that the new member's process is still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -20,6 +20,7 @@ use quorate_sim_clients::history::Outcome;
 use quorate_sim_clients::member_log::{MemberLog, committed_log};
 use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
 use quorate_sim_clients::{black_box, kv_clients, lease_clients, watchers};
+use quorate_testkit::retry::{WAIT_TIMEOUT, until};
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +32,6 @@ use crate::cluster::Cluster;
 use crate::logs;
 use crate::network::Network;
 use crate::operator;
-use crate::retry::{WAIT_TIMEOUT, until};
 use crate::server::Server;
 
 /// The interval between checks for faults that should start or end.
