@@ -71,13 +71,6 @@ mod member;
 pub mod memory;
 #[doc(hidden)]
 pub mod metrics;
-#[cfg(all(test, not(madsim)))]
-#[path = "../tests/members/name_server.rs"]
-#[expect(
-    dead_code,
-    reason = "only the multi-process tests use the whole module"
-)]
-mod name_server;
 mod peer;
 mod peer_security;
 mod priority;

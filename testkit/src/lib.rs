@@ -5,7 +5,8 @@
 //! |---|---|
 //! | Run any command and wait for its log lines | [`Process`], [`Log`] |
 //! | Run Quorate, etcd or another server with etcd's flags | [`Member`], [`Cluster`] |
-//! | Provide ports, certificates and DNS records | [`free_port`], [`CertificateAuthority`], [`DnsServer`] |
+//! | Allocate ports | [`free_port`] |
+//! | Provide certificates and DNS records | [`CertificateAuthority`], [`DnsServer`] |
 //! | Send requests | [`requests`], [`http`], [`auth_matrix`] |
 //! | Wait for a condition instead of sleeping | [`wait_until`], [`retry`] |
 //!

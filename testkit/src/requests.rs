@@ -9,9 +9,10 @@ use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use tokio_stream::StreamExt as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Request, Streaming};
+use tonic::{Request, Status, Streaming};
 
 fn bytes(data: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(data.as_ref())
@@ -107,16 +108,30 @@ pub fn watch(key: &str, range_end: &str, start_revision: i64) -> pb::WatchReques
     pb::WatchRequest { request_union }
 }
 
-/// Opens a stream that watches `key`, and returns its responses, starting with the confirmation.
-pub async fn open_watch(
-    channel: Channel,
-    key: &str,
-    start_revision: i64,
-) -> Streaming<pb::WatchResponse> {
-    let create = tokio_stream::once(watch(key, "", start_revision));
-    let requests = create.chain(tokio_stream::pending());
-    let responses = WatchClient::new(channel).watch(requests).await;
-    responses.unwrap().into_inner()
+/// An open watch stream. Dropping it closes the stream in both directions.
+#[derive(Debug)]
+pub struct WatchStream {
+    _requests: mpsc::Sender<pb::WatchRequest>,
+    responses: Streaming<pb::WatchResponse>,
+}
+
+impl WatchStream {
+    /// Returns the next response, or `None` once the server has closed the stream.
+    pub async fn message(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
+        self.responses.message().await
+    }
+}
+
+/// Opens a stream that watches `key`. Its first response confirms or rejects the watch.
+pub async fn open_watch(channel: Channel, key: &str, start_revision: i64) -> WatchStream {
+    let (sender, receiver) = mpsc::channel(1);
+    sender.send(watch(key, "", start_revision)).await.unwrap();
+    let mut client = WatchClient::new(channel);
+    let responses = client.watch(ReceiverStream::new(receiver)).await;
+    WatchStream {
+        _requests: sender,
+        responses: responses.unwrap().into_inner(),
+    }
 }
 
 /// Returns the password that [`user_add`] gives to `user`.

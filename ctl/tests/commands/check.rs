@@ -60,32 +60,24 @@ fn interrupted_datascale_check_deletes_its_keys() {
 
 #[test]
 fn datascale_check_reports_memory_growth() {
-    check(
-        "check datascale",
-        expect![[r#"
+    check(expect![[r#"
+        $ check datascale
         Start data scale check for work load [10000 key-value pairs, 1024 bytes per key-value, 50 concurrent clients].
         PASS: Approximate system memory used : 3.50 MB.
         exit 0
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn unknown_load_and_nonempty_prefix_are_rejected() {
-    check(
-        "check perf --load huge",
-        expect![[r#"
+    check(expect![[r#"
+        $ check perf --load huge
         2> Error: unknown load option huge
         exit 4
-    "#]],
-    );
-    check(
-        "check datascale --prefix a",
-        expect![[r#"
+        $ check datascale --prefix a
         2> Error: prefix "a" has keys. Delete with 'quoratectl del --prefix a' first
         exit 3
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
@@ -130,23 +122,17 @@ fn migration_plan_is_printed_as_text_and_json() {
 
 #[test]
 fn top_sorts_clients_by_cpu_usage() {
-    check(
-        "top",
-        expect![[r#"
-            ┌────────┬────────────────────────┬───────┬────────────┬────────────┬────────┐
-            │ MEMBER │         CLIENT         │  CPU  │ REQUESTS/S │ RECEIVED/S │ SENT/S │
-            ├────────┼────────────────────────┼───────┼────────────┼────────────┼────────┤
-            │     m1 │ 10.0.0.7 (\u{1b}[2J\") │ 25.0% │     5000.0 │        0 B │    0 B │
-            │     m1 │              user root │  1.0% │        0.0 │        0 B │ 1.5 MB │
-            └────────┴────────────────────────┴───────┴────────────┴────────────┴────────┘
-            exit 0
-        "#]],
-    );
-    check(
-        "top -w json",
-        expect![[r#"
+    check(expect![[r#"
+        $ top
+        ┌────────┬────────────────────────┬───────┬────────────┬────────────┬────────┐
+        │ MEMBER │         CLIENT         │  CPU  │ REQUESTS/S │ RECEIVED/S │ SENT/S │
+        ├────────┼────────────────────────┼───────┼────────────┼────────────┼────────┤
+        │     m1 │ 10.0.0.7 (\u{1b}[2J\") │ 25.0% │     5000.0 │        0 B │    0 B │
+        │     m1 │              user root │  1.0% │        0.0 │        0 B │ 1.5 MB │
+        └────────┴────────────────────────┴───────┴────────────┴────────────┴────────┘
+        exit 0
+        $ top -w json
         [{"member":"m1","clients":[{"user":"","address":"10.0.0.7","agent":"\u001b[2J\"","processor":0.25,"requests":5000.04,"received_bytes":0.0,"sent_bytes":0.0},{"user":"root","address":"","agent":"","processor":0.01,"requests":0.0,"received_bytes":0.0,"sent_bytes":1500000.0}]}]
         exit 0
-    "#]],
-    );
+    "#]]);
 }

@@ -47,20 +47,14 @@ fn scripts_exist_for_all_etcdctl_shells() {
         assert!(script.starts_with(start), "{shell}: {}", &script[..80]);
         assert!(script.contains("datascale"));
     }
-    check(
-        "completion tcsh",
-        expect![[r#"
+    check(expect![[r#"
+        $ completion tcsh
         2> Error: invalid argument "tcsh" for "quoratectl completion"
         exit 1
-    "#]],
-    );
-    check(
-        "completion",
-        expect![[r#"
+        $ completion
         2> Error: accepts 1 arg(s), received 0
         exit 1
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]

@@ -5,15 +5,10 @@
 //! mock's. A comment marks any output that is specific to quoratectl.
 
 mod auth;
-#[path = "../../../server/tests/members/authority.rs"]
-#[expect(dead_code, reason = "the server's tests use more of this module")]
-mod authority;
 mod check;
 mod completion;
 mod concurrency;
 mod members;
-#[path = "../../../server/tests/members/name_server.rs"]
-mod name_server;
 mod security;
 mod server;
 mod snapshot;
@@ -24,6 +19,7 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use expect_test::{Expect, expect};
+use quorate_testkit::assert_contains;
 
 /// Runs quoratectl against a new mock server, with the given stdin and environment variables.
 /// Returns the transcript and the requests that the server recorded.
@@ -76,39 +72,37 @@ fn wait_for_transcript(child: Child) -> String {
     text
 }
 
-fn check(command_line: &str, expected: Expect) {
-    let arguments: Vec<&str> = command_line.split_whitespace().collect();
-    expected.assert_eq(&run_with(&arguments, b"", &[]).0);
+/// Like [`run_with`], without input or environment variables. Every space separates two arguments,
+/// so two spaces enclose an empty one.
+fn run(command_line: &str) -> (String, Vec<String>) {
+    let arguments: Vec<_> = command_line.split(' ').collect();
+    run_with(&arguments, b"", &[])
+}
+
+/// Checks a golden transcript. Each line that starts with `$` holds arguments for quoratectl, which
+/// runs against a new mock server and must produce the lines that follow.
+fn check(transcript: Expect) {
+    let lines = transcript.data().lines();
+    let commands = lines.filter_map(|line| line.trim_start().strip_prefix("$ "));
+    let actual = commands.map(|command| format!("$ {command}\n{}", run(command).0));
+    transcript.assert_eq(&actual.collect::<String>());
 }
 
 #[test]
 fn put_prints_the_previous_key_in_every_format() {
-    check(
-        "put a 2",
-        expect![[r#"
+    check(expect![[r#"
+        $ put a 2
         OK
         exit 0
-    "#]],
-    );
-    check(
-        "put a 2 --prev-kv",
-        expect![[r#"
+        $ put a 2 --prev-kv
         OK
         a
         2
         exit 0
-    "#]],
-    );
-    check(
-        "put a 2 --prev-kv -w json",
-        expect![[r#"
+        $ put a 2 --prev-kv -w json
         {"header":{"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":4,"raft_term":2},"prev_kv":{"key":"YQ==","create_revision":2,"mod_revision":3,"version":2,"value":"Mg=="}}
         exit 0
-    "#]],
-    );
-    check(
-        "put a 2 --prev-kv -w fields",
-        expect![[r#"
+        $ put a 2 --prev-kv -w fields
         "ClusterID" : 10144879847569953045
         "MemberID" : 12428976124636271536
         "Revision" : 4
@@ -120,59 +114,33 @@ fn put_prints_the_previous_key_in_every_format() {
         "PrevValue" : "2"
         "PrevLease" : 0
         exit 0
-    "#]],
-    );
-    check(
-        "put a 3 -w table",
-        expect![[r#"
+        $ put a 3 -w table
         2> Error: table not supported as output format
         exit 4
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn get_prints_every_format() {
-    check(
-        "get a",
-        expect![[r#"
+    check(expect![[r#"
+        $ get a
         a
         3
         exit 0
-    "#]],
-    );
-    check(
-        "get a --hex",
-        expect![[r#"
+        $ get a --hex
         \x61
         \x33
         exit 0
-    "#]],
-    );
-    check(
-        "get a --print-value-only",
-        expect![[r#"
+        $ get a --print-value-only
         3
         exit 0
-    "#]],
-    );
-    check(
-        "get a -w json",
-        expect![[r#"
+        $ get a -w json
         {"header":{"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":6,"raft_term":2},"kvs":[{"key":"YQ==","create_revision":2,"mod_revision":6,"version":5,"value":"Mw=="}],"count":1}
         exit 0
-    "#]],
-    );
-    check(
-        "get zz -w json",
-        expect![[r#"
+        $ get zz -w json
         {"header":{"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":6,"raft_term":2}}
         exit 0
-    "#]],
-    );
-    check(
-        "get a -w fields --hex",
-        expect![[r#"
+        $ get a -w fields --hex
         "ClusterID" : 8cc9da78b36d1115
         "MemberID" : ac7c97ef0ec193b0
         "Revision" : 6
@@ -186,134 +154,75 @@ fn get_prints_every_format() {
         "More" : false
         "Count" : 1
         exit 0
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn invalid_arguments_match_etcdctl_errors_and_exit_codes() {
-    check(
-        "get",
-        expect![[r#"
+    check(expect![[r#"
+        $ get
         2> Error: get command needs one argument as key and an optional argument as range_end
         exit 128
-    "#]],
-    );
-    check(
-        "get a b --prefix",
-        expect![[r#"
+        $ get a b --prefix
         2> Error: too many arguments, only accept one argument when `--prefix` or `--from-key` is set
         exit 128
-    "#]],
-    );
-    check(
-        "get a --count-only",
-        expect![[r#"
+        $ get a --count-only
         2> Error: --count-only is only for `--write-out=fields`
         exit 128
-    "#]],
-    );
-    check(
-        "get a --order foo",
-        expect![[r#"
+        $ get a --order foo
         2> Error: bad sort order foo
         exit 4
-    "#]],
-    );
-    check(
-        "get a -w foo",
-        expect![[r#"
+        $ get a -w foo
         2> Error: unsupported output format
         exit 4
-    "#]],
-    );
-    check(
-        "get a --min-mod-rev 4 --max-mod-rev 3",
-        expect![[r#"
+        $ get a --min-mod-rev 4 --max-mod-rev 3
         2> Error: getMinModRev(=4) > getMaxModRev(=3)
         exit 4
-    "#]],
-    );
-    check(
-        "get --rev 1000 a",
-        expect![[r#"
+        $ get --rev 1000 a
         2> Error: etcdserver: mvcc: required revision is a future revision
         exit 1
-    "#]],
-    );
-    check(
-        "put a 1 --lease zz",
-        expect![[r#"
+        $ put a 1 --lease zz
         2> Error: bad lease ID (strconv.ParseInt: parsing "zz": invalid syntax), expecting ID in Hex
         exit 128
-    "#]],
-    );
-    check(
-        "put x",
-        expect![[r#"
+        $ put x
         2> Error: put command needs 1 argument and input from stdin or 2 arguments
         exit 128
-    "#]],
-    );
-    check(
-        "foo",
-        expect![[r#"
+        $ foo
         2> Error: unknown command "foo" for "quoratectl"
         2> Run 'quoratectl --help' for usage.
         exit 1
-    "#]],
-    );
-    check(
-        "get a --foo",
-        expect![[r#"
+        $ get a --foo
         2> Error: unknown flag: --foo
         exit 1
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn empty_file_name_is_rejected() {
-    check(
-        "--cert= get a",
-        expect![[r#"
+    check(expect![[r#"
+        $ --cert= get a
         2> Error: empty string is passed to --cert option
         exit 128
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn requests_match_etcdctl() {
     let request_for = |arguments: &[&str]| run_with(arguments, b"", &[]).1.join("");
     let range = request_for(&["get", "", "--prefix", "--order=ascend", "--limit", "0x2"]);
-    assert!(
-        range.contains(r#"key: b"\0", range_end: b"\0", limit: 2"#),
-        "{range}"
-    );
-    assert!(range.contains("sort_order: None"), "{range}");
-    let range = request_for(&[
-        "ge",
-        "a",
-        "--from-key",
-        "--consistency=s",
-        "--sort-by",
-        "Version",
-    ]);
-    assert!(range.contains(r#"key: b"a", range_end: b"\0""#), "{range}");
-    assert!(
-        range.contains("sort_target: Version, serializable: true"),
-        "{range}"
-    );
+    assert_contains(&range, r#"key: b"\0", range_end: b"\0", limit: 2"#);
+    assert_contains(&range, "sort_order: None");
+    let range = run("ge a --from-key --consistency=s --sort-by Version")
+        .1
+        .join("");
+    assert_contains(&range, r#"key: b"a", range_end: b"\0""#);
+    assert_contains(&range, "sort_target: Version, serializable: true");
     let put = request_for(&["put", "--lease", "ff", "--", "k", "-5"]);
-    assert!(
-        put.contains(r#"key: b"k", value: b"-5", lease: 255"#),
-        "{put}"
-    );
+    assert_contains(&put, r#"key: b"k", value: b"-5", lease: 255"#);
     let put = run_with(&["put", "k"], b"line\n", &[]).1.join("");
-    assert!(put.contains(r#"value: b"line\n""#), "{put}");
+    assert_contains(&put, r#"value: b"line\n""#);
     let delete = request_for(&["del", "a", "b", "--range"]);
-    assert!(delete.contains(r#"key: b"a", range_end: b"b""#), "{delete}");
+    assert_contains(&delete, r#"key: b"a", range_end: b"b""#);
 }
 
 #[test]
@@ -407,71 +316,40 @@ fn txn_accepts_the_keyword_form() {
 
 #[test]
 fn compaction_prints_the_same_in_every_format() {
-    check(
-        "compaction 2 -w json",
-        expect![[r#"
+    check(expect![[r#"
+        $ compaction 2 -w json
         compacted revision 2
         exit 0
-    "#]],
-    );
-    check(
-        "compaction x",
-        expect![[r#"
+        $ compaction x
         2> Error: strconv.ParseInt: parsing "x": invalid syntax
         exit 1
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn leases_are_printed_in_every_format() {
-    check(
-        "lease grant 100",
-        expect![[r#"
+    check(expect![[r#"
+        $ lease grant 100
         lease 13b0a20747dbb337 granted with TTL(100s)
         exit 0
-    "#]],
-    );
-    check(
-        "lease grant 100 -w json",
-        expect![[r#"
+        $ lease grant 100 -w json
         {"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":11,"raft_term":2,"ID":1418812034775757623,"TTL":100,"Error":""}
         exit 0
-    "#]],
-    );
-    check(
-        "lease list",
-        expect![[r#"
+        $ lease list
         found 2 leases
         13b0a20747dbb31f
         13b0a20747dbb32b
         exit 0
-    "#]],
-    );
-    check(
-        "lease list -w json",
-        expect![[r#"
+        $ lease list -w json
         {"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":10,"raft_term":2,"leases":[{"id":1418812034775757599},{"id":1418812034775757611}]}
         exit 0
-    "#]],
-    );
-    check(
-        "lease timetolive --keys 13b0a20747dbb35b",
-        expect![[r#"
+        $ lease timetolive --keys 13b0a20747dbb35b
         lease 13b0a20747dbb35b granted with TTL(100s), remaining(99s), attached keys([ll ll2])
         exit 0
-    "#]],
-    );
-    check(
-        "lease timetolive 99",
-        expect![[r#"
+        $ lease timetolive 99
         lease 0000000000000099 already expired
         exit 0
-    "#]],
-    );
-    check(
-        "lease timetolive --keys 13b0a20747dbb35b -w fields",
-        expect![[r#"
+        $ lease timetolive --keys 13b0a20747dbb35b -w fields
         "ClusterID" : 10144879847569953045
         "MemberID" : 12428976124636271536
         "Revision" : 16
@@ -482,50 +360,33 @@ fn leases_are_printed_in_every_format() {
         "Key" : "ll"
         "Key" : "ll2"
         exit 0
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn missing_lease_gives_each_command_its_own_exit_code() {
-    check(
-        "lease revoke 99",
-        expect![[r#"
+    check(expect![[r#"
+        $ lease revoke 99
         2> Error: failed to revoke lease (etcdserver: requested lease not found)
         exit 1
-    "#]],
-    );
-    check(
-        "lease keep-alive --once 99",
-        expect![[r#"
+        $ lease keep-alive --once 99
         2> Error: etcdserver: requested lease not found
         exit 2
-    "#]],
-    );
-    check(
-        "lease keep-alive 13b0a20747dbb35b",
-        expect![[r#"
+        $ lease keep-alive 13b0a20747dbb35b
         lease 13b0a20747dbb35b expired or revoked.
         exit 0
-    "#]],
-    );
-    check(
-        "lease grant 99999999999999999999",
-        expect![[r#"
+        $ lease grant 99999999999999999999
         2> Error: bad TTL (strconv.ParseInt: parsing "99999999999999999999": value out of range)
         exit 128
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
 fn version_prints_the_compatible_etcdctl_version() {
-    check(
-        "version -w json",
-        expect![[r#"
+    check(expect![[r#"
+        $ version -w json
         etcdctl version: 3.7.4
         API version: 3.7
         exit 0
-    "#]],
-    );
+    "#]]);
 }

@@ -4,51 +4,36 @@
 use std::net::SocketAddr;
 
 use expect_test::expect;
-use quorate_net::tls::{ServerTls, TlsInfo};
+use quorate_net::tls::ServerTls;
+use quorate_testkit::CertificateAuthority;
 
-use super::authority::Authority;
 use super::{run_at, server};
 
 const LOCAL_NAMES: &[&str] = &["localhost", "127.0.0.1"];
 
 /// Starts a mock server behind a TLS proxy, which requires client certificates if `is_mutual`.
-pub(crate) fn serve(test_ca: &Authority, is_mutual: bool) -> SocketAddr {
+pub(crate) fn serve(test_ca: &CertificateAuthority, is_mutual: bool) -> SocketAddr {
     let (inner, _) = server::start();
-    let mut info = TlsInfo {
-        cert_file: test_ca.path("server.pem"),
-        key_file: test_ca.path("server.key"),
-        ..TlsInfo::default()
-    };
-    if is_mutual {
-        info.trusted_ca_file = test_ca.certificate();
+    let mut info = test_ca.identity("server");
+    if !is_mutual {
+        info.trusted_ca_file.clear();
     }
     let tls = ServerTls::new(&info).unwrap();
-    let (sender, receiver) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        runtime.unwrap().block_on(async move {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
-            let listener = listener.unwrap();
-            let address = listener.local_addr().unwrap();
-            sender.send(address).unwrap();
-            loop {
-                let (stream, _) = listener.accept().await.unwrap();
-                let tls = tls.clone();
-                tokio::spawn(async move {
-                    let mut accepted = tls.accept(stream, None).await?;
-                    let mut backend = tokio::net::TcpStream::connect(inner).await?;
-                    tokio::io::copy_bidirectional(&mut accepted.stream, &mut backend).await
-                });
-            }
-        });
-    });
-    receiver.recv().unwrap()
+    server::serve_in_background(async move |listener| {
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            let tls = tls.clone();
+            tokio::spawn(async move {
+                let mut accepted = tls.accept(stream, None).await?;
+                let mut backend = tokio::net::TcpStream::connect(inner).await?;
+                tokio::io::copy_bidirectional(&mut accepted.stream, &mut backend).await
+            });
+        }
+    })
 }
 
-fn new_ca() -> Authority {
-    let test_ca = Authority::new();
+fn new_ca() -> CertificateAuthority {
+    let test_ca = CertificateAuthority::new();
     test_ca.issue("server", "server", LOCAL_NAMES);
     test_ca.issue("client", "client", LOCAL_NAMES);
     test_ca
@@ -71,11 +56,8 @@ fn endpoints_may_be_quoted_and_have_a_path_or_no_host() {
 fn mutual_tls_succeeds() {
     let test_ca = new_ca();
     let address = serve(&test_ca, true);
-    let (ca, cert, key) = (
-        test_ca.certificate(),
-        test_ca.path("client.pem"),
-        test_ca.path("client.key"),
-    );
+    let (ca, client) = (test_ca.ca_file(), test_ca.identity("client"));
+    let (cert, key) = (client.cert_file, client.key_file);
     let get = ["put", "a", "2"];
     let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
     let done = "OK\nexit 0\n";
@@ -98,31 +80,32 @@ fn mutual_tls_succeeds() {
     assert_eq!(call(&format!("http://{plain}"), &tls_flags, &[]), done);
 }
 
+/// Asserts that a put with `flags` times out, and reports `reason` as the cause.
+fn assert_handshake_fails(address: SocketAddr, flags: &[&str], reason: &str) {
+    let put = [flags, &["--command-timeout=500ms", "put", "a", "2"]].concat();
+    let reports_reason = || {
+        let text = run_at(&format!("https://{address}"), &put, b"", &[]);
+        let timeout = "2> Error: context deadline exceeded\nexit 1\n";
+        assert!(text.ends_with(timeout), "{text}");
+        text.contains(reason)
+    };
+    // Retry: on a busy machine, the command can time out before the handshake has failed.
+    assert!((0..100).any(|_| reports_reason()), "no {reason:?}");
+}
+
 #[test]
 fn untrusted_server_certificate_is_rejected() {
     let (test_ca, other) = (new_ca(), new_ca());
     let address = serve(&test_ca, true);
-    let (ca, cert, key) = (
-        other.certificate(),
-        test_ca.path("client.pem"),
-        test_ca.path("client.key"),
-    );
-    let short = ["--command-timeout=500ms", "put", "a", "2"];
+    let (ca, client) = (other.ca_file(), test_ca.identity("client"));
+    let (cert, key) = (client.cert_file, client.key_file);
+
     let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
     for flags in [&tls_flags[..], &[]] {
-        let text = run_at(
-            &format!("https://{address}"),
-            &[flags, &short].concat(),
-            b"",
-            &[],
-        );
-        assert!(
-            text.contains("x509: certificate signed by unknown authority"),
-            "{text}"
-        );
-        assert!(
-            text.ends_with("2> Error: context deadline exceeded\nexit 1\n"),
-            "{text}"
+        assert_handshake_fails(
+            address,
+            flags,
+            "x509: certificate signed by unknown authority",
         );
     }
 }
@@ -131,18 +114,8 @@ fn untrusted_server_certificate_is_rejected() {
 fn missing_client_certificate_error_is_reported() {
     let test_ca = new_ca();
     let address = serve(&test_ca, true);
-    let ca = test_ca.certificate();
-    let put = ["--command-timeout=500ms", "--cacert", &ca, "put", "a", "2"];
-    let reports_alert = || {
-        let text = run_at(&format!("https://{address}"), &put, b"", &[]);
-        assert!(
-            text.ends_with("2> Error: context deadline exceeded\nexit 1\n"),
-            "{text}"
-        );
-        text.contains("remote error: tls: certificate required")
-    };
-    // Retry: on a busy machine, the command can time out before the server's TLS alert arrives.
-    assert!((0..100).any(|_| reports_alert()));
+    let alert = "remote error: tls: certificate required";
+    assert_handshake_fails(address, &["--cacert", &test_ca.ca_file()], alert);
 }
 
 #[test]

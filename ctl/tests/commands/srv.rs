@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use super::authority::Authority;
-use super::name_server::{Zone, in_own_network};
+use quorate_testkit::{CertificateAuthority, DnsServer, in_network_namespace};
+
 use super::{run_at, security, server};
 
 fn run(line: &str) -> String {
@@ -13,33 +13,20 @@ fn run(line: &str) -> String {
 
 #[test]
 fn dns_lists_the_endpoints() {
-    if !in_own_network("srv::dns_lists_the_endpoints") {
+    if !in_network_namespace() {
         return;
     }
-    let test_ca = Authority::new();
+    let test_ca = CertificateAuthority::new();
     test_ca.issue("server", "server", &["secure.test"]);
     let (plain, _) = server::start();
     let secure = security::serve(&test_ca, false);
-    Zone::default()
-        .host("m1.plain.test.", Ipv4Addr::LOCALHOST)
-        .service(
-            "_etcd-client._tcp.plain.test.",
-            0,
-            "m1.plain.test.",
-            plain.port(),
-        )
-        .service(
-            "_etcd-client-blue._tcp.plain.test.",
-            0,
-            "m1.plain.test.",
-            plain.port(),
-        )
-        .service(
-            "_etcd-client-ssl._tcp.secure.test.",
-            0,
-            "m1.plain.test.",
-            secure.port(),
-        )
+    let host = "m1.plain.test.";
+    let (port, tls_port) = (plain.port(), secure.port());
+    DnsServer::default()
+        .host(host, Ipv4Addr::LOCALHOST)
+        .service("_etcd-client._tcp.plain.test.", 0, host, port)
+        .service("_etcd-client-blue._tcp.plain.test.", 0, host, port)
+        .service("_etcd-client-ssl._tcp.secure.test.", 0, host, tls_port)
         .serve("127.0.0.1:53");
     let success = run("--discovery-srv plain.test put a b");
     assert_eq!(success, "OK\nexit 0\n");
@@ -52,15 +39,13 @@ fn dns_lists_the_endpoints() {
     // `--endpoints`, where nothing is listening.
     let rejected =
         run("--discovery-srv plain.test --insecure-discovery=false --dial-timeout 100ms put a b");
-    let message = format!(
-        "2> ignoring discovered insecure endpoint \"http://m1.plain.test.:{}\"\n",
-        plain.port()
-    );
+    let message =
+        format!("2> ignoring discovered insecure endpoint \"http://m1.plain.test.:{port}\"\n");
     assert!(rejected.starts_with(&message), "{rejected}");
     assert!(rejected.ends_with("exit 1\n"), "{rejected}");
 
     // With secure discovery, the certificate must match the SRV domain rather than the target host.
-    let ca = test_ca.certificate();
+    let ca = test_ca.ca_file();
     let verified =
         format!("--discovery-srv secure.test --insecure-discovery=false --cacert {ca} put a b");
     assert_eq!(run(&verified), success);

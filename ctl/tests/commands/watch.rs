@@ -6,9 +6,8 @@ use super::{check, run_with};
 
 #[test]
 fn watch_prints_events_until_canceled() {
-    check(
-        "watch a --prev-kv",
-        expect![[r#"
+    check(expect![[r#"
+        $ watch a --prev-kv
         PUT
         a
         va"l
@@ -20,17 +19,12 @@ fn watch_prints_events_until_canceled() {
         2> watch was canceled (etcdserver: no more)
         2> Error: watch is canceled by the server
         exit 5
-    "#]],
-    );
-    check(
-        "watch a --rev 1 -w json",
-        expect![[r#"
+        $ watch a --rev 1 -w json
         {"Header":{"cluster_id":10144879847569953045,"member_id":12428976124636271536,"raft_term":2},"Events":null,"CompactRevision":4,"Canceled":true,"Created":false,"CancelReason":""}
         2> watch was canceled (etcdserver: mvcc: required revision has been compacted)
         2> Error: watch is canceled by the server
         exit 5
-    "#]],
-    );
+    "#]]);
 }
 
 #[test]
@@ -53,27 +47,17 @@ fn watch_runs_a_command_for_each_event() {
 
 #[test]
 fn watch_rejects_missing_or_conflicting_keys() {
-    check(
-        "watch",
-        expect![[r#"
+    check(expect![[r#"
+        $ watch
         2> Error: bad number of arguments
         exit 128
-    "#]],
-    );
-    check(
-        "watch a --",
-        expect![[r#"
+        $ watch a --
         2> Error: bad number of arguments (found separator --, but no commands)
         exit 128
-    "#]],
-    );
-    check(
-        "watch a b --prefix",
-        expect![[r#"
+        $ watch a b --prefix
         2> Error: `range_end` and `--prefix` are mutually exclusive
         exit 128
-    "#]],
-    );
+    "#]]);
     expect![[r#"
         2> Error: bad number of arguments (found conflicting environment key)
         exit 128

@@ -69,7 +69,7 @@ async fn lookup_srv(
         }
     }
     match &errors[..] {
-        [secure, plain] => Err(format!("dns lookup errors: {secure} and {plain}")),
+        [secure, plain] => Err(format!("zone lookup errors: {secure} and {plain}")),
         _ => Ok(endpoints),
     }
 }
@@ -107,8 +107,9 @@ async fn validate_endpoints(domain: &str, endpoints: Vec<String>) -> Vec<String>
 
 #[cfg(test)]
 mod tests {
+    use quorate_testkit::DnsServer;
+
     use super::*;
-    use crate::name_server::Zone;
 
     fn strings(endpoints: &[&str]) -> Vec<String> {
         endpoints.iter().map(|text| (*text).to_owned()).collect()
@@ -116,7 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn lookup_returns_tls_and_plaintext_records() {
-        let zone = Zone::default()
+        let zone = DnsServer::default()
             .service("_etcd-client-ssl._tcp.plain.test.", 0, "a.test.", 1)
             .service("_etcd-client._tcp.plain.test.", 0, "b.test.", 2)
             .service("_etcd-client-blue._tcp.plain.test.", 0, "c.test.", 3);
@@ -132,7 +133,7 @@ mod tests {
         );
         let error = lookup_srv(&resolver, "nowhere.test", "").await.unwrap_err();
         let message = format!(
-            "dns lookup errors: lookup _etcd-client-ssl._tcp.nowhere.test on {server}: no such host and lookup \
+            "zone lookup errors: lookup _etcd-client-ssl._tcp.nowhere.test on {server}: no such host and lookup \
              _etcd-client._tcp.nowhere.test on {server}: no such host"
         );
         assert_eq!(error, message);

@@ -30,13 +30,6 @@ mod discovery;
 mod gateway;
 mod grpc;
 mod listener;
-#[cfg(test)]
-#[path = "../../../server/tests/members/name_server.rs"]
-#[expect(
-    dead_code,
-    reason = "some helpers are used only by the integration tests"
-)]
-mod name_server;
 
 use std::io::Write as _;
 use std::process::ExitCode;

@@ -191,13 +191,14 @@ fn with_port(host: &str, port: u16) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_testkit::DnsServer;
+
     use super::*;
     use crate::config::testing::config;
-    use crate::name_server::Zone;
 
     /// Runs SRV discovery for a member `m1` with `flags`, against a local DNS server that serves
     /// `zone`.
-    async fn discover(zone: Zone, flags: &str) -> Result<Config, String> {
+    async fn discover(zone: DnsServer, flags: &str) -> Result<Config, String> {
         let config = config(&format!("--name m1 --discovery-srv cluster.test {flags}"));
         let resolver = SrvResolver::at(zone.serve("127.0.0.1:0"));
         let by_dns = config.by_dns.clone().unwrap();
@@ -205,8 +206,8 @@ mod tests {
         resolved.map_err(|error| error.to_string())
     }
 
-    fn zone_with_two_members(name: &str) -> Zone {
-        Zone::default()
+    fn zone_with_two_members(name: &str) -> DnsServer {
+        DnsServer::default()
             .service(name, 1, "localhost.", 1111)
             .service(name, 0, "127.0.0.1.", 2222)
     }
@@ -266,7 +267,7 @@ mod tests {
             );
         }
         let alone =
-            Zone::default().service("_etcd-server._tcp.cluster.test.", 0, "localhost.", 1111);
+            DnsServer::default().service("_etcd-server._tcp.cluster.test.", 0, "localhost.", 1111);
         let error = discover(alone, &other_scheme).await.unwrap_err();
         let message = "bootstrap at http://localhost:1111 from DNS for etcd-server has scheme mismatch with \
                      expected peer https://127.0.0.1:1111";

@@ -2,14 +2,12 @@
 //! variables, mixed with many that only Bitnami's scripts read. After a restart, a script tails the
 //! member's log to learn whether the member still belongs to its cluster.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quorate_net::tls::TlsInfo;
+use quorate_testkit::{READY, assert_contains, http};
 
 use crate::node::Node;
-use crate::requests::{client, has_key, put, retry_until_accepted, wait_until_ok};
+use crate::requests::{has_key, put, retry_until_accepted, wait_until_ok};
 
 /// The environment that the chart and the container's entrypoint scripts pass to etcd.
 const VARIABLES: &str = "
@@ -50,8 +48,6 @@ const VARIABLES: &str = "
     ETCD_TRUSTED_CA_FILE=
     ETCD_CLIENT_CERT_AUTH=";
 
-const CLIENT_URL: &str = "http://IP:2379";
-
 /// Log messages that Bitnami's script waits for. `CONNECTED` means success; the others mean that
 /// the member does not belong to the cluster.
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
@@ -85,7 +81,7 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     pods.iter_mut().for_each(Node::launch);
     for pod in &pods {
         wait_until_ok(&pod.localize("http://IP:2379/livez")).await;
-        pod.wait_for_log("ready to serve client requests");
+        pod.wait_for_log(READY);
     }
     let name = std::fs::read(format!("/proc/{}/cmdline", pods[0].process_id()));
     assert!(name.unwrap().starts_with(b"etcd\0"));
@@ -99,7 +95,7 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     assert!(!log.contains("hard-to-guess"), "{log}");
 
     let [first, second, third] = &mut pods;
-    let etcd = client(&first.localize(CLIENT_URL), &TlsInfo::default());
+    let etcd = first.client();
     put(&etcd, "k").await;
     let started_at = Instant::now();
     third.terminate();
@@ -108,12 +104,12 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     assert!(started_at.elapsed() < Duration::from_secs(10));
     third.launch();
     third.wait_for_log(CONNECTED);
-    third.wait_for_log("ready to serve client requests");
+    third.wait_for_log(READY);
     let log = third.log();
     for failure in [REMOVED, MEMBER_ID_MISMATCH, CLUSTER_ID_MISMATCH, FATAL] {
         assert!(!log.contains(failure), "{failure}:\n{log}");
     }
-    let restarted = client(&third.localize(CLIENT_URL), &TlsInfo::default());
+    let restarted = third.client();
     assert!(has_key(&restarted, "k").await);
 
     let member = restarted.status().await.unwrap();
@@ -123,11 +119,7 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     third.launch();
     third.wait_for_log(REMOVED);
     third.wait_exit();
-    put(
-        &client(&second.localize(CLIENT_URL), &TlsInfo::default()),
-        "after",
-    )
-    .await;
+    put(&second.client(), "after").await;
 }
 
 #[test]
@@ -148,7 +140,7 @@ fn failed_startup_logs_a_fatal_error() {
     pod.launch();
     let (status, log) = pod.wait_exit();
     assert_eq!(status.code(), Some(1));
-    assert!(log.contains(FATAL), "{log}");
+    assert_contains(&log, FATAL);
 }
 
 /// A pod that reuses the IP address of a former member receives peer requests meant for that
@@ -158,22 +150,20 @@ async fn member_id_mismatch_is_logged_with_the_etcd_message() {
     let [mut pod] = pods();
     pod.launch();
     wait_until_ok(&pod.localize("http://IP:2379/readyz")).await;
-    let etcd = client(&pod.localize(CLIENT_URL), &TlsInfo::default());
+    let etcd = pod.client();
     let peer_url = "http://127.0.0.1:1".to_owned();
     let added = etcd.member_add(vec![peer_url], true).await;
     let added = added.unwrap();
     let (cluster, other) = (added.header.unwrap().cluster_id, added.member.unwrap().id);
     pod.wait_for_log("added remote peer");
     let address = pod.localize("//IP:2380");
-    let mut stream = TcpStream::connect(&address[2..]).unwrap();
+
     let request = format!(
         "GET /raft/stream/message/{other:x} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Server-From: {other:x}\r\n\
          X-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-Id: {cluster:x}\r\n\
          X-Raft-To: {other:x}\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
+    let response = http::send(&address[2..], &request).unwrap().text;
     assert!(response.ends_with("to field mismatch\n"), "{response}");
     pod.wait_for_log(MEMBER_ID_MISMATCH);
 }
@@ -186,7 +176,7 @@ fn auto_tls_certificates_are_where_the_scripts_expect_them() {
     pod.set_variable("ETCD_LISTEN_CLIENT_URLS", &url);
     pod.set_variable("ETCD_ADVERTISE_CLIENT_URLS", &url);
     pod.launch();
-    pod.wait_for_log("ready to serve client requests");
+    pod.wait_for_log(READY);
     for name in ["cert.pem", "key.pem"] {
         let path = format!("/bitnami/etcd/data/fixtures/client/{name}");
         assert!(pod.path(&path).is_file(), "{path}");

@@ -3,12 +3,11 @@
 
 use quorate_net::client::Client;
 use quorate_net::tls::TlsInfo;
+use quorate_testkit::{CertificateAuthority, retry};
 
-use crate::authority::Authority;
 use crate::node::Node;
 use crate::requests::{
-    NOT_READY, add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted,
-    wait_until_ok,
+    add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted, wait_until_ok,
 };
 
 const FLAGS: &str = "
@@ -36,7 +35,7 @@ const LIVEZ_URL: &str = "http://127.0.0.1:2381/livez";
 const READYZ_URL: &str = "http://127.0.0.1:2381/readyz";
 
 /// Creates a node with the certificates that kubeadm generates before it starts etcd.
-fn node(ca: &Authority) -> Node {
+fn node(ca: &CertificateAuthority) -> Node {
     let node = Node::new();
     for name in ["server", "peer"] {
         let path = format!("/etc/kubernetes/pki/etcd/{name}");
@@ -60,7 +59,7 @@ fn anonymous_rss_kb(node: &Node) -> u64 {
 
 #[tokio::test]
 async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
-    let ca = Authority::new();
+    let ca = CertificateAuthority::new();
     let identity = client_tls(&ca);
     let mut first = node(&ca);
     let mut cluster = first.localize("cp-0=https://IP:2380");
@@ -80,7 +79,7 @@ async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
         let peer_url = joining.localize("https://IP:2380");
         let id = add_learner(&etcd, &peer_url).await;
         let early = etcd.member_promote(id).await.unwrap_err();
-        assert_eq!(early.to_string(), NOT_READY);
+        assert_eq!(early.to_string(), retry::NOT_IN_SYNC);
         cluster = format!("{cluster},{name}={peer_url}");
         let flags = FLAGS.replace("NAME", name).replace("CLUSTER", &cluster);
         joining.set_flags(&format!("{flags} --initial-cluster-state=existing"));

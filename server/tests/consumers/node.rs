@@ -7,11 +7,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
+use quorate_net::client::Client;
+use quorate_net::tls::TlsInfo;
+use quorate_testkit::{CertificateAuthority, Process, free_port, quorate};
 use tempfile::TempDir;
 
-use crate::authority::Authority;
-use crate::ports::free_port;
-use crate::process::{Process, quorate};
+use crate::requests::client;
 
 /// Well-known ports in consumer configurations. Each node maps them to free ports.
 const PORTS: [u16; 7] = [2379, 2380, 2381, 2382, 9977, 9978, 9979];
@@ -21,13 +22,14 @@ pub(crate) const IP: &str = "127.0.0.2";
 
 /// A simulated machine, pod or container that runs one member.
 pub(crate) struct Node {
+    // Declared first, so that the process is killed before its files are deleted.
+    process: Option<Process>,
     root: TempDir,
     ports: [u16; PORTS.len()],
     flags: Vec<String>,
     variables: Vec<(String, String)>,
     /// The user ID to run as, and a copy of the binary that this user can execute.
     user: Option<(u32, PathBuf)>,
-    process: Option<Process>,
 }
 
 impl Node {
@@ -77,14 +79,14 @@ impl Node {
 
     /// Issues a certificate for server and client use, and writes it to `<path>.crt` and its key to
     /// `<path>.key`. Copies the CA certificate to `ca_file`.
-    pub(crate) fn install(&self, ca: &Authority, path: &str, ca_file: &str) {
+    pub(crate) fn install(&self, ca: &CertificateAuthority, path: &str, ca_file: &str) {
         // The common name is empty because `grpc-proxy` rejects a client certificate that names a
         // user.
         ca.issue("node", "", &["localhost", "127.0.0.1", IP]);
         let read = |path: String| std::fs::read_to_string(path).unwrap();
         self.write(&format!("{path}.crt"), &read(ca.path("node.pem")));
         self.write(&format!("{path}.key"), &read(ca.path("node.key")));
-        self.write(ca_file, &read(ca.certificate()));
+        self.write(ca_file, &read(ca.ca_file()));
     }
 
     /// Sets the flags for the next launch from whitespace-separated text. `""` stands for an empty
@@ -121,7 +123,7 @@ impl Node {
         // Copy the binary, because the build directory may be unreadable for other users.
         let binary = self.path("/usr/local/bin/etcd");
         std::fs::create_dir_all(binary.parent().unwrap()).unwrap();
-        std::fs::copy(quorate().get_program(), &binary).unwrap();
+        std::fs::copy(quorate(), &binary).unwrap();
         chown_recursive(self.root.path(), user);
         self.user = Some((user, binary));
     }
@@ -129,7 +131,7 @@ impl Node {
     /// Spawns the process without waiting for it to become ready.
     pub(crate) fn launch(&mut self) {
         assert!(self.process.is_none(), "the process is already running");
-        let mut command = quorate();
+        let mut command = Command::new(quorate());
         if let Some((user, binary)) = &self.user {
             command = Command::new(binary);
             // Switching from root to another user also drops all capabilities.
@@ -145,59 +147,35 @@ impl Node {
 
     /// Waits until a log line contains `text`.
     pub(crate) fn wait_for_log(&self, text: &str) {
-        let log = &self.running().log;
-        assert!(
-            log.wait_for(text),
-            "no line with {text:?} in\n{}",
-            log.text()
-        );
+        self.running().wait_for_log(text);
+    }
+
+    /// Returns a client for the node's plaintext client port.
+    pub(crate) fn client(&self) -> Client {
+        client(&self.localize("http://IP:2379"), &TlsInfo::default())
     }
 
     /// Returns the log output so far.
     pub(crate) fn log(&self) -> String {
-        self.running().log.text()
+        self.running().log().text()
     }
 
     pub(crate) fn process_id(&self) -> u32 {
-        self.running().child.id()
+        self.running().id()
     }
 
     /// Sends SIGTERM, as process supervisors do, and asserts that the process exits successfully.
     pub(crate) fn terminate(&mut self) {
-        let id = self.process_id().to_string();
-        let sent = Command::new("kill").args(["-TERM", &id]).status();
-        assert!(sent.unwrap().success());
-        let (status, log) = self.wait_exit();
-        assert!(status.success(), "{log}");
+        self.process.take().unwrap().terminate();
     }
 
     /// Waits for the process to exit, and returns its exit status and complete log.
     pub(crate) fn wait_exit(&mut self) -> (ExitStatus, String) {
-        let mut process = self.process.take().unwrap();
-        let exited = process.log.wait_for_end();
-        let log = process.log.text();
-        if !exited {
-            let _ = process.child.kill();
-        }
-        let status = process.child.wait().unwrap();
-        assert!(exited, "the process did not exit:\n{log}");
-        (status, log)
+        self.process.take().unwrap().wait_exit()
     }
 
     fn running(&self) -> &Process {
         self.process.as_ref().unwrap()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = process.child.kill();
-            let _ = process.child.wait();
-            if std::thread::panicking() {
-                eprintln!("---- log ----\n{}", process.log.text());
-            }
-        }
     }
 }
 

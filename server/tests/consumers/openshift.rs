@@ -2,8 +2,8 @@
 //! environment variables, and exposes metrics through `grpc-proxy`.
 
 use quorate_net::tls::TlsInfo;
+use quorate_testkit::{CertificateAuthority, READY};
 
-use crate::authority::Authority;
 use crate::node::Node;
 use crate::requests::{client, client_tls, has_key, http_get, put};
 
@@ -64,7 +64,7 @@ const PROXY: &str = r#"grpc-proxy start
     --tls-min-version TLS1.2"#;
 
 /// Creates one container of the pod, with its certificates installed.
-fn container(ca: &Authority) -> Node {
+fn container(ca: &CertificateAuthority) -> Node {
     let node = Node::new();
     let certificates = "/etc/kubernetes/static-pod-certs";
     for (name, ca_file) in [
@@ -81,7 +81,7 @@ fn container(ca: &Authority) -> Node {
 
 #[tokio::test]
 async fn pod_serves_on_all_addresses_and_the_proxy_forwards_its_metrics() {
-    let ca = Authority::new();
+    let ca = CertificateAuthority::new();
     let identity = client_tls(&ca);
     let mut member = container(&ca);
     member.set_flags(FLAGS);
@@ -89,7 +89,7 @@ async fn pod_serves_on_all_addresses_and_the_proxy_forwards_its_metrics() {
     // The first member is bootstrapped during cluster installation, with the state `new`.
     member.set_variable("ETCD_INITIAL_CLUSTER_STATE", "new");
     member.launch();
-    member.wait_for_log("ready to serve client requests");
+    member.wait_for_log(READY);
     let etcd = client(&member.localize("https://IP:2379"), &identity);
     put(&etcd, "k").await;
     let socket = member.path("127.0.0.2:0");

@@ -1,11 +1,8 @@
 //! Compatibility with etcd-operator: a `StatefulSet` whose members join one at a time and read the
 //! cluster state from environment variables.
 
-use quorate_net::client::Client;
-use quorate_net::tls::TlsInfo;
-
 use crate::node::Node;
-use crate::requests::{add_learner, client, has_key, retry_until_accepted};
+use crate::requests::{add_learner, has_key, retry_until_accepted};
 
 const FLAGS: &str = "
     --name=NAME
@@ -36,13 +33,9 @@ fn configure(pod: &mut Node, number: usize, cluster: &str) {
     pod.set_variables(&variables.replace("=CLUSTER", &format!("={cluster}")));
 }
 
-fn client_for(pod: &Node) -> Client {
-    client(&pod.localize("http://IP:2379"), &TlsInfo::default())
-}
-
 /// Runs the operator's health check: a read of a key that need not exist, then a `Status` RPC.
 async fn check_health(pod: &Node) {
-    let etcd = client_for(pod);
+    let etcd = pod.client();
     assert!(!has_key(&etcd, "health").await);
     let status = etcd.status().await.unwrap();
     assert!(status.errors.is_empty(), "{status:?}");
@@ -58,7 +51,7 @@ async fn cluster_grows_one_pod_at_a_time() {
     for number in 1..3 {
         let mut pod = Node::new();
         let peer_url = pod.localize("http://IP:2380");
-        let leader = client_for(&pods[0]);
+        let leader = pods[0].client();
         let id = add_learner(&leader, &peer_url).await;
         cluster = format!("{cluster},sample-{number}={peer_url}");
         configure(&mut pod, number, &cluster);

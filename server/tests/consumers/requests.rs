@@ -2,79 +2,34 @@
 //! RPCs.
 
 use std::io;
-use std::time::Duration;
 
 use quorate_net::client::{Client, ClientError, Config, Security};
-use quorate_net::tls::{ClientTls, TlsInfo};
-use quorate_proto::etcdserverpb as pb;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-
-use crate::authority::Authority;
-
-/// Generous timeout that no operation should reach, even on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Transient error, returned until a learner has caught up with the leader.
-pub(crate) const NOT_READY: &str =
-    "etcdserver: can only promote a learner member which is in sync with leader";
-
-/// Transient error, returned until the peer connections have been up for five seconds.
-const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
+use quorate_net::tls::TlsInfo;
+use quorate_testkit::retry::{NOT_IN_SYNC, UNHEALTHY, wait_for};
+use quorate_testkit::{CertificateAuthority, TIMEOUT, http, requests, wait_until};
 
 /// Issues a client certificate for `root`, and returns TLS settings that present it and trust `ca`.
-pub(crate) fn client_tls(ca: &Authority) -> TlsInfo {
+pub(crate) fn client_tls(ca: &CertificateAuthority) -> TlsInfo {
     ca.issue("client", "root", &[]);
-    TlsInfo {
-        trusted_ca_file: ca.certificate(),
-        cert_file: ca.path("client.pem"),
-        key_file: ca.path("client.key"),
-        ..TlsInfo::default()
-    }
+    ca.identity("client")
 }
 
 /// Sends a GET request to `url` and returns the status code and the body.
 pub(crate) async fn http_get(url: &str, tls_info: &TlsInfo) -> io::Result<(u16, String)> {
     let (scheme, rest) = url.split_once("://").unwrap();
     let (address, path) = rest.split_once('/').unwrap();
-    let stream = TcpStream::connect(address).await?;
-    if scheme == "http" {
-        return send_get(stream, path).await;
-    }
-    let tls = ClientTls::new(tls_info).unwrap();
-    let host = address.split(':').next().unwrap();
-    send_get(tls.connect(host, stream).await?, path).await
-}
-
-async fn send_get(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    path: &str,
-) -> io::Result<(u16, String)> {
-    let request = format!("GET /{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
-    let (head, body) = response
-        .split_once("\r\n\r\n")
-        .ok_or(io::ErrorKind::UnexpectedEof)?;
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    Ok((code.unwrap(), body.to_owned()))
+    let request = http::get_request(&format!("/{path}"));
+    let response = match scheme {
+        "http" => http::send(address, &request)?,
+        _ => http::send_tls(address, tls_info, &request).await?,
+    };
+    Ok((response.status, response.text))
 }
 
 /// Polls `url` until it returns 200. Like a kubelet probe, the request has no client certificate.
 pub(crate) async fn wait_until_ok(url: &str) {
-    let mut attempts = tokio::time::interval(Duration::from_millis(50));
-    let outcome = tokio::time::timeout(TIMEOUT, async {
-        loop {
-            attempts.tick().await;
-            if let Ok((200, _)) = http_get(url, &TlsInfo::default()).await {
-                return;
-            }
-        }
-    });
-    outcome
-        .await
-        .unwrap_or_else(|_| panic!("{url} never returned 200"));
+    let is_ok = async || matches!(http_get(url, &TlsInfo::default()).await, Ok((200, _)));
+    wait_until(&format!("{url} returns 200"), is_ok).await;
 }
 
 /// Creates a client for a single endpoint.
@@ -90,40 +45,12 @@ pub(crate) fn client(endpoint: &str, tls_info: &TlsInfo) -> Client {
 
 /// Retries a membership change while it fails with a transient error. Panics on any other error.
 pub(crate) async fn retry_until_accepted<T>(change: impl AsyncFn() -> Result<T, ClientError>) -> T {
-    let mut attempts = tokio::time::interval(Duration::from_millis(50));
-    let accepted = tokio::time::timeout(TIMEOUT, async {
-        loop {
-            attempts.tick().await;
-            match change().await {
-                Ok(accepted) => return accepted,
-                Err(error) => {
-                    let error = error.to_string();
-                    assert!([NOT_READY, UNHEALTHY].contains(&&*error), "{error}");
-                }
-            }
-        }
-    });
-    accepted.await.unwrap()
-}
-
-/// Retries a membership change while it fails with `transient_error`, and returns the first
-/// different error. Panics if the change succeeds.
-pub(crate) async fn retry_until_other_error<T>(
-    transient_error: &str,
-    change: impl AsyncFn() -> Result<T, ClientError>,
-) -> String {
-    let mut attempts = tokio::time::interval(Duration::from_millis(50));
-    let rejected = tokio::time::timeout(TIMEOUT, async {
-        loop {
-            attempts.tick().await;
-            let error = change().await.err().unwrap().to_string();
-            if error != transient_error {
-                return error;
-            }
-        }
-    });
-    let error = rejected.await;
-    error.unwrap_or_else(|_| panic!("still rejected with: {transient_error}"))
+    let check = |error: &ClientError| {
+        let message = error.to_string();
+        assert!([NOT_IN_SYNC, UNHEALTHY].contains(&&*message), "{message}");
+    };
+    let attempt = async || change().await.inspect_err(check).ok();
+    wait_for("the change is accepted", attempt).await
 }
 
 /// Adds a learner with `peer_url` and returns its member ID.
@@ -134,18 +61,10 @@ pub(crate) async fn add_learner(client: &Client, peer_url: &str) -> u64 {
 }
 
 pub(crate) async fn put(client: &Client, key: &str) {
-    let put = pb::PutRequest {
-        key: key.to_owned().into(),
-        ..pb::PutRequest::default()
-    };
-    client.put(put).await.unwrap();
+    client.put(requests::put(key, "")).await.unwrap();
 }
 
 /// Returns whether `key` exists, using a linearizable read.
 pub(crate) async fn has_key(client: &Client, key: &str) -> bool {
-    let range = pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..pb::RangeRequest::default()
-    };
-    client.range(range).await.unwrap().count == 1
+    client.range(requests::get(key)).await.unwrap().count == 1
 }

@@ -1,7 +1,8 @@
 //! Compatibility with RKE2's static pod. Its configuration file is in the data directory, next to
 //! other files of the RKE2 supervisor.
 
-use crate::authority::Authority;
+use quorate_testkit::CertificateAuthority;
+
 use crate::node::Node;
 use crate::requests::{client, client_tls, has_key, http_get, put, wait_until_ok};
 
@@ -42,7 +43,7 @@ snapshot-count: 10000
 
 #[tokio::test]
 async fn config_file_in_the_data_directory_works_and_supervisor_files_are_preserved() {
-    let ca = Authority::new();
+    let ca = CertificateAuthority::new();
     let identity = client_tls(&ca);
     let mut node = Node::new();
     let tls = "/var/lib/rancher/rke2/server/tls/etcd";

@@ -2,12 +2,11 @@
 //! ports for HTTP and gRPC.
 
 use quorate_net::tls::{TlsInfo, TlsVersion};
+use quorate_testkit::{CertificateAuthority, retry};
 
-use crate::authority::Authority;
 use crate::node::Node;
 use crate::requests::{
-    add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted,
-    retry_until_other_error, wait_until_ok,
+    add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted, wait_until_ok,
 };
 
 /// Talos's etcd flags. `--feature-gates` appears twice, and both values must take effect.
@@ -40,7 +39,7 @@ const FLAGS: &str = "
 /// The environment that Talos sets on ARM machines.
 const VARIABLES: &str = "ETCD_UNSUPPORTED_ARCH=arm64";
 
-fn machine(ca: &Authority, name: &str, others: &str, state: &str) -> Node {
+fn machine(ca: &CertificateAuthority, name: &str, others: &str, state: &str) -> Node {
     let mut node = Node::new();
     for certificate in ["server", "peer"] {
         let path = format!("/system/secrets/etcd/{certificate}");
@@ -58,7 +57,7 @@ fn machine(ca: &Authority, name: &str, others: &str, state: &str) -> Node {
 
 #[tokio::test]
 async fn machine_joins_as_a_learner_without_root_privileges() {
-    let ca = Authority::new();
+    let ca = CertificateAuthority::new();
     let identity = client_tls(&ca);
     let mut first = machine(&ca, "talos-1", "", "new");
     first.launch();
@@ -90,8 +89,9 @@ async fn machine_joins_as_a_learner_without_root_privileges() {
     // When Talos retries a failed join, it recognizes the earlier `MemberAdd` by the error "Peer
     // URLs already exists". Within the same second, etcd reports a duplicate member ID instead.
     let duplicate_id = "etcdserver: member ID already exist";
-    let again = retry_until_other_error(duplicate_id, async || {
-        etcd.member_add(vec![peer_url.clone()], true).await
+    let again = retry::wait_for("the error changes", async || {
+        let added = etcd.member_add(vec![peer_url.clone()], true).await;
+        Some(added.unwrap_err().to_string()).filter(|error| error != duplicate_id)
     });
     assert_eq!(again.await, "etcdserver: Peer URLs already exists");
     second.launch();

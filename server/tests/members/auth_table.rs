@@ -1,13 +1,7 @@
 //! Golden test that compares the response to every RPC and caller with etcd's recorded response.
 
-use crate::auth_matrix::{self, CERTIFICATES, Doors};
-use crate::authority::Authority;
-use crate::ports::free_port;
-use crate::support::Member;
-use quorate_net::tls::TlsInfo;
-
-/// The responses of etcd 3.7.4, recorded with `quorate-bench auth-matrix --beside`.
-const ETCD_TABLE: &str = include_str!("auth_matrix/table.txt");
+use quorate_testkit::auth_matrix::{self, ETCD_TABLE};
+use quorate_testkit::quorate;
 
 /// Returns the lines that appear in only one of the two tables, each with its row heading.
 fn differences(ours: &str, etcd: &str) -> Vec<String> {
@@ -37,35 +31,7 @@ fn differences(ours: &str, etcd: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn every_caller_gets_the_same_response_as_from_etcd() {
-    let ca = Authority::new();
-    ca.issue("server", "", &["127.0.0.1"]);
-    let mut member = Member::cluster(1).remove(0);
-    let secure = format!("127.0.0.1:{}", free_port());
-    let urls = format!("http://{},https://{secure}", member.client_address());
-    let (certificate, key) = (ca.path("server.pem"), ca.path("server.key"));
-    member = member
-        .with(&["--listen-client-urls", &urls, "--client-cert-auth"])
-        .with(&["--cert-file", &certificate, "--key-file", &key])
-        .with(&["--trusted-ca-file", &ca.certificate()])
-        .with(&["--bcrypt-cost", "4"]);
-    member.start();
-    let mut by_certificate = Vec::new();
-    for name in CERTIFICATES {
-        ca.issue(name, name, &[]);
-        let info = TlsInfo {
-            trusted_ca_file: ca.certificate(),
-            cert_file: ca.path(&format!("{name}.pem")),
-            key_file: ca.path(&format!("{name}.key")),
-            ..TlsInfo::default()
-        };
-        let connected = auth_matrix::connect_as(secure.clone(), &info).await;
-        by_certificate.push(connected.unwrap());
-    }
-    let connections = Doors {
-        plain: member.channel().await,
-        by_certificate,
-    };
-    let table = auth_matrix::run(connections).await.unwrap();
+    let table = auth_matrix::run(&quorate()).await.unwrap();
     let differences = differences(&auth_matrix::render(&table), ETCD_TABLE);
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

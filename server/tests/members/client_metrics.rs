@@ -2,47 +2,35 @@
 
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests::{enable_auth, with_token};
+use quorate_testkit::{Member, requests};
 use tonic::transport::Channel;
 
-use crate::auth::{login, set_up, with_token};
-use crate::http_endpoints::get;
-use crate::support::Member;
+use crate::auth::login;
+use crate::metrics::Metrics;
 
 fn put(value_bytes: usize) -> pb::PutRequest {
-    pb::PutRequest {
-        key: "k".into(),
-        value: vec![b'v'; value_bytes].into(),
-        ..pb::PutRequest::default()
-    }
-}
-
-/// Returns the value of the series of `metric` whose labels contain `client`.
-fn rate(metrics: &str, metric: &str, client: &str) -> f64 {
-    let mut lines = metrics.lines().filter(|line| line.starts_with(metric));
-    let line = lines.find(|line| line.contains(client));
-    let line = line.unwrap_or_else(|| panic!("{metric} has no {client}:\n{metrics}"));
-    let value = line.rsplit_once(' ').unwrap().1;
-    value.parse().unwrap()
+    requests::put("k", vec![b'v'; value_bytes])
 }
 
 #[tokio::test]
 async fn clients_are_labeled_by_address_and_agent_or_by_user() {
-    let member = Member::alone();
-    let url = format!("http://{}", member.client_address());
+    let member = Member::single().started();
+
     let connect = async |agent: &'static str| {
-        let endpoint = Channel::from_shared(url.clone()).unwrap();
+        let endpoint = Channel::from_shared(member.client_url.clone()).unwrap();
         let endpoint = endpoint.user_agent(agent).unwrap();
         KvClient::new(endpoint.connect().await.unwrap())
     };
-    let (mut heavy, mut light) = (connect("greedy/\"1\"").await, connect("modest/1").await);
+    let (mut heavy, mut light) = (connect("heavy/\"1\"").await, connect("light/1").await);
     light.put(put(1)).await.unwrap();
     for _ in 0..200 {
         heavy.put(put(10_000)).await.unwrap();
     }
-    let (_, metrics) = get(&member.client_address(), "/metrics");
-    let heavy = r#"{address="127.0.0.1",agent="greedy/\"1\" tonic/"#;
-    let rate_of = |metric, client| rate(&metrics, metric, client);
-    let [heavy_rates, light_rates] = [heavy, "modest/1"].map(|client| {
+    let metrics = Metrics::of(&member);
+    let heavy = r#"{address="127.0.0.1",agent="heavy/\"1\" tonic/"#;
+    let rate_of = |metric, client| metrics.labeled(metric, client);
+    let [heavy_rates, light_rates] = [heavy, "light/1"].map(|client| {
         let requests = rate_of("quorate_client_requests_per_second", client);
         let bytes = rate_of("quorate_client_received_bytes_per_second", client);
         assert!(rate_of("quorate_client_sent_bytes_per_second", client) > 0.0);
@@ -55,13 +43,13 @@ async fn clients_are_labeled_by_address_and_agent_or_by_user() {
     );
     assert!(heavy_rates.1 > 10_000.0 * heavy_rates.0 && light_rates.1 < heavy_rates.1 / 200.0);
 
-    set_up(&member).await.unwrap();
-    let token = login(&member, "alice", "ap").await.unwrap();
+    enable_auth(member.channel()).await;
+    let token = login(&member, "alice").await;
     for _ in 0..10 {
         let request = with_token(&token, put(1));
         light.put(request).await.unwrap();
     }
-    let (_, metrics) = get(&member.client_address(), "/metrics");
+    let metrics = Metrics::of(&member);
     let alice = r#"{address="",agent="",user="alice"}"#;
-    assert!(rate(&metrics, "quorate_client_requests_per_second", alice) > 0.0);
+    assert!(metrics.labeled("quorate_client_requests_per_second", alice) > 0.0);
 }

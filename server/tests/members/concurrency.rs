@@ -1,32 +1,15 @@
 //! Tests of the Lock and Election services.
 
-use std::time::Duration;
-
-use bytes::Bytes;
 use quorate_net::grpc::v3electionpb::election_client::ElectionClient;
 use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::{etcdserverpb as pb, v3electionpb as epb, v3lockpb};
+use quorate_testkit::{Member, TIMEOUT, requests, wait_until};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::support::Member;
-
-/// Timeout that only a stuck test reaches.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-async fn locks(member: &Member) -> LockClient<Channel> {
-    LockClient::new(member.channel().await)
-}
-
-async fn elections(member: &Member) -> ElectionClient<Channel> {
-    ElectionClient::new(member.channel().await)
-}
-
-async fn grant(member: &Member, id: i64) {
-    let grant = pb::LeaseGrantRequest { ttl: 600, id };
-    let granted = member.lease().await.lease_grant(grant).await;
-    granted.unwrap();
+fn locks(member: &Member) -> LockClient<Channel> {
+    LockClient::new(member.channel())
 }
 
 fn lock(lease: i64) -> v3lockpb::LockRequest {
@@ -36,8 +19,18 @@ fn lock(lease: i64) -> v3lockpb::LockRequest {
     }
 }
 
-fn unlock(key: &'static str) -> v3lockpb::UnlockRequest {
-    v3lockpb::UnlockRequest { key: key.into() }
+async fn unlock(member: &Member, key: &'static str) -> Result<(), Status> {
+    let request = v3lockpb::UnlockRequest { key: key.into() };
+    locks(member).unlock(request).await.map(drop)
+}
+
+/// Starts a member with the leases 10, 11 and 12.
+async fn member_with_leases() -> Member {
+    let member = Member::single().started();
+    for lease in [10, 11, 12] {
+        member.grant_lease(lease).await;
+    }
+    member
 }
 
 /// Starts a `Lock` call in a background task, and returns once the call is queued for the lock.
@@ -45,7 +38,7 @@ async fn spawn_lock_waiter(
     member: &Member,
     lease: i64,
 ) -> JoinHandle<Result<Response<v3lockpb::LockResponse>, Status>> {
-    let mut client = locks(member).await;
+    let mut client = locks(member);
     let waiting = tokio::spawn(async move { client.lock(lock(lease)).await });
     wait_for_key(member, &format!("L/{lease:x}"), true).await;
     waiting
@@ -53,24 +46,8 @@ async fn spawn_lock_waiter(
 
 /// Waits until `key` exists or, if `expected` is false, until it is absent.
 async fn wait_for_key(member: &Member, key: &str, expected: bool) {
-    let mut kv = member.kv().await;
-    let mut polls = tokio::time::interval(Duration::from_millis(5));
-    let waited = tokio::time::timeout(TIMEOUT, async {
-        loop {
-            let range = pb::RangeRequest {
-                key: Bytes::from(key.to_owned()),
-                ..Default::default()
-            };
-            let found = kv.range(range).await.unwrap().into_inner();
-            if (found.count == 1) == expected {
-                return;
-            }
-            polls.tick().await;
-        }
-    });
-    waited
-        .await
-        .unwrap_or_else(|_| panic!("timed out waiting for {key} to have exists={expected}"));
+    let description = format!("{key} has exists={expected}");
+    wait_until(&description, async || member.has_key(key).await == expected).await;
 }
 
 /// Returns the message of a failed call. Asserts the code `Unknown`, which all of these errors
@@ -83,14 +60,11 @@ fn error_message<T: std::fmt::Debug>(rejected: Result<T, Status>) -> String {
 
 #[tokio::test]
 async fn lock_is_granted_in_fifo_order() {
-    let member = Member::alone();
-    for lease in [10, 11, 12] {
-        grant(&member, lease).await;
-    }
-    let held = locks(&member).await.lock(lock(10)).await;
+    let member = member_with_leases().await;
+    let held = locks(&member).lock(lock(10)).await;
     let held = held.unwrap().into_inner();
     assert_eq!(held.key, "L/a");
-    let again = locks(&member).await.lock(lock(10)).await;
+    let again = locks(&member).lock(lock(10)).await;
     let again = again.unwrap().into_inner();
     assert_eq!(
         (again.key, again.header.map(|header| header.revision)),
@@ -99,83 +73,47 @@ async fn lock_is_granted_in_fifo_order() {
 
     let second = spawn_lock_waiter(&member, 11).await;
     let third = spawn_lock_waiter(&member, 12).await;
-    let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.unwrap();
+    unlock(&member, "L/a").await.unwrap();
     let held = second.await.unwrap().unwrap().into_inner();
     assert_eq!(held.key, "L/b");
     assert!(!third.is_finished(), "one holder at a time");
 
     // Revoking the holder's lease releases the lock.
     let revoke = pb::LeaseRevokeRequest { id: 11 };
-    let revoked = member.lease().await.lease_revoke(revoke).await;
-    revoked.unwrap();
+    member.lease().lease_revoke(revoke).await.unwrap();
     let held = third.await.unwrap().unwrap().into_inner();
     assert_eq!(held.key, "L/c");
 }
 
 #[tokio::test]
 async fn canceled_lock_call_leaves_the_queue() {
-    let member = Member::alone();
-    for lease in [10, 11, 12] {
-        grant(&member, lease).await;
-    }
-    let held = locks(&member).await.lock(lock(10)).await;
-    held.unwrap();
+    let member = member_with_leases().await;
+    locks(&member).lock(lock(10)).await.unwrap();
     let canceled = spawn_lock_waiter(&member, 11).await;
     let waiter = spawn_lock_waiter(&member, 12).await;
     canceled.abort();
     wait_for_key(&member, "L/b", false).await;
-    let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.unwrap();
+    unlock(&member, "L/a").await.unwrap();
     waiter.await.unwrap().unwrap();
-}
-
-/// Returns the Raft index from the member's status.
-async fn raft_index(member: &Member) -> u64 {
-    let mut maintenance = member.maintenance().await;
-    let status = maintenance.status(pb::StatusRequest {}).await;
-    status.unwrap().into_inner().raft_index
-}
-
-/// Waits until `condition` holds for the version of `key` and the member's Raft index.
-async fn wait_until(member: &Member, key: &'static str, condition: impl Fn(i64, u64) -> bool) {
-    let mut polls = tokio::time::interval(Duration::from_millis(5));
-    let waited = tokio::time::timeout(TIMEOUT, async {
-        loop {
-            let range = pb::RangeRequest {
-                key: key.into(),
-                ..Default::default()
-            };
-            let found = member.kv().await.range(range).await.unwrap();
-            let version = found.into_inner().kvs.first().map_or(0, |kv| kv.version);
-            if condition(version, raft_index(member).await) {
-                return;
-            }
-            polls.tick().await;
-        }
-    });
-    waited.await.unwrap();
 }
 
 #[tokio::test]
 async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
-    let member = Member::alone();
-    for lease in [10, 11, 12] {
-        grant(&member, lease).await;
-    }
-    let held = locks(&member).await.lock(lock(10)).await;
-    held.unwrap();
+    let member = member_with_leases().await;
+    locks(&member).lock(lock(10)).await.unwrap();
     let first = spawn_lock_waiter(&member, 11).await;
-    let mut client = locks(&member).await;
+    let mut client = locks(&member);
     let again = tokio::spawn(async move { client.lock(lock(11)).await });
-    wait_until(&member, "L/b", |version, _| version == 2).await;
+    let version = async || member.range(requests::get("L/b")).await.kvs[0].version;
+    wait_until("the retry arrives", async || version().await == 2).await;
     let other = spawn_lock_waiter(&member, 12).await;
-    let index = raft_index(&member).await;
+    let raft_index = async || member.status().await.raft_index;
+    let index = raft_index().await;
     first.abort();
     // The canceled call cleans up through a Raft proposal. Wait for that entry.
-    wait_until(&member, "L/b", |_, now| now > index).await;
-    let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.unwrap();
+    let is_proposed = async || raft_index().await > index;
+    wait_until("the cleanup is proposed", is_proposed).await;
+    unlock(&member, "L/a").await.unwrap();
     let held = again.await.unwrap().unwrap().into_inner();
     assert_eq!(held.key, "L/b");
     assert!(!other.is_finished(), "one holder at a time");
@@ -183,40 +121,33 @@ async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
 
 #[tokio::test]
 async fn lock_errors_match_etcd() {
-    let member = Member::alone();
-    let not_found = locks(&member).await.lock(lock(99)).await;
+    let member = Member::single().started();
+    let not_found = locks(&member).lock(lock(99)).await;
     assert_eq!(
         error_message(not_found),
         "etcdserver: requested lease not found"
     );
-    let nameless = locks(&member).await.unlock(unlock("")).await;
+    let nameless = unlock(&member, "").await;
     assert_eq!(error_message(nameless), "etcdserver: key is not provided");
 
     for lease in [10, 11] {
-        grant(&member, lease).await;
+        member.grant_lease(lease).await;
     }
-    let held = locks(&member).await.lock(lock(10)).await;
-    held.unwrap();
+    locks(&member).lock(lock(10)).await.unwrap();
     let waiting = spawn_lock_waiter(&member, 11).await;
     let revoke = pb::LeaseRevokeRequest { id: 11 };
-    let revoked = member.lease().await.lease_revoke(revoke).await;
-    revoked.unwrap();
-    let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
-    unlocked.unwrap();
+    member.lease().lease_revoke(revoke).await.unwrap();
+    unlock(&member, "L/a").await.unwrap();
     assert_eq!(
         error_message(waiting.await.unwrap()),
         "mutex: session is expired"
     );
 
     // A `Lock` call without a lease gets a newly granted lease.
-    let held = locks(&member).await.lock(lock(0)).await;
+    let held = locks(&member).lock(lock(0)).await;
     let held = held.unwrap().into_inner();
-    let range = pb::RangeRequest {
-        key: held.key,
-        ..Default::default()
-    };
-    let found = member.kv().await.range(range).await.unwrap();
-    assert_ne!(found.into_inner().kvs[0].lease, 0);
+    let key = str::from_utf8(&held.key).unwrap();
+    assert_ne!(member.range(requests::get(key)).await.kvs[0].lease, 0);
 }
 
 fn campaign(lease: i64, value: &'static str) -> epb::CampaignRequest {
@@ -233,16 +164,15 @@ fn election() -> epb::LeaderRequest {
 
 #[tokio::test]
 async fn election_has_one_observable_leader() {
-    let member = Member::alone();
-    for lease in [10, 11] {
-        grant(&member, lease).await;
-    }
-    let mut client = elections(&member).await;
+    let member = member_with_leases().await;
+    let mut client = ElectionClient::new(member.channel());
     assert_eq!(
         error_message(client.leader(election()).await),
         "election: no leader"
     );
-    let observed = elections(&member).await.observe(election()).await;
+    let observed = ElectionClient::new(member.channel())
+        .observe(election())
+        .await;
     let mut observed = observed.unwrap().into_inner();
 
     let won = client.campaign(campaign(10, "one")).await;
@@ -256,7 +186,7 @@ async fn election_has_one_observable_leader() {
     };
     assert_eq!(next_value(&mut observed).await, "one");
 
-    let mut other = elections(&member).await;
+    let mut other = ElectionClient::new(member.channel());
     let candidate = tokio::spawn(async move { other.campaign(campaign(11, "two")).await });
     wait_for_key(&member, "E/b", true).await;
     let proclaim = epb::ProclaimRequest {

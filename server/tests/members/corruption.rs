@@ -9,26 +9,17 @@ use quorate_core::mvcc::{Row, Store};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_server::disk::MmapDisk;
+use quorate_testkit::{Cluster, Member, assert_contains};
 use tonic::Code;
 
-use crate::cluster::{leader, start};
-use crate::support::Member;
+use crate::assert_rejected;
 
 const CORRUPT: &str = "etcdserver: corrupt cluster";
-
-async fn put(member: &Member, key: &str) -> Result<(), tonic::Status> {
-    let put = pb::PutRequest {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        value: Bytes::from_static(b"value"),
-        ..Default::default()
-    };
-    member.kv().await.put(put).await.map(|_| ())
-}
 
 /// Changes the newest value in a stopped member's checkpoint. The rewritten checkpoint is
 /// well-formed, so only a comparison with peers can detect the change.
 fn corrupt_newest_value(member: &Member) {
-    let mut disk = MmapDisk::open(member.data_dir()).unwrap();
+    let mut disk = MmapDisk::open(&member.data_dir).unwrap();
     let db_file = disk.open(DATABASE).unwrap();
     let db_file = db_file.read().unwrap();
     let loaded = checkpoint::load(Bytes::copy_from_slice(&db_file)).unwrap();
@@ -45,33 +36,23 @@ fn corrupt_newest_value(member: &Member) {
 }
 
 async fn corrupt_alarms(member: &Member) -> Vec<u64> {
-    let mut maintenance = member.maintenance().await;
-    let response = maintenance.alarm(pb::AlarmRequest::default()).await;
-    let alarms = response.unwrap().into_inner().alarms;
+    let alarms = member.alarms().await;
     let corrupt = alarms
         .iter()
         .filter(|it| it.alarm() == pb::AlarmType::Corrupt);
     corrupt.map(|it| it.member_id).collect()
 }
 
-async fn id_of(member: &Member) -> u64 {
-    let mut maintenance = member.maintenance().await;
-    let status = maintenance.status(pb::StatusRequest {}).await;
-    let header = status.unwrap().into_inner().header;
-    header.unwrap().member_id
-}
-
 #[tokio::test]
 async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
-    let members = Member::cluster(3).into_iter();
-    let with_periodic_check = |member: Member| member.with(&["--corrupt-check-time", "500ms"]);
-    let mut members: Vec<_> = members.map(with_periodic_check).collect();
-    start(&mut members);
-    put(&members[0], "key").await.unwrap();
-    let leader_index = leader(&members).await;
+    let mut members = Cluster::temporary(3)
+        .with_args(&["--corrupt-check-time=500ms"])
+        .started();
+    members[0].put("key", "value").await;
+    let leader_index = members.leader().await;
     let damaged = (leader_index + 1) % 3;
-    let id = id_of(&members[damaged]).await;
-    assert!(members[damaged].terminate().success());
+    let id = members[damaged].id().await;
+    members[damaged].terminate();
     corrupt_newest_value(&members[damaged]);
     members[damaged].start();
     members[leader_index].wait_for_log("same compact revision then hashes must match");
@@ -79,39 +60,25 @@ async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
     // the Raft log.
     let alarms = corrupt_alarms(&members[leader_index]).await;
     assert_eq!(alarms, [id]);
-    let rejected = put(&members[leader_index], "key").await.unwrap_err();
-    assert_eq!(
-        (rejected.code(), rejected.message()),
-        (Code::DataLoss, CORRUPT)
-    );
-    let range = pb::RangeRequest {
-        key: Bytes::from_static(b"key"),
-        ..Default::default()
-    };
-    let read = members[leader_index].kv().await.range(range).await;
-    let read = read.unwrap().into_inner();
-    assert_eq!(read.kvs[0].value, "value");
+    let rejected = members[leader_index].try_put("key", "value").await;
+    assert_rejected(rejected, (Code::DataLoss, CORRUPT));
+    assert_eq!(members[leader_index].get("key").await.unwrap(), "value");
 }
 
 #[tokio::test]
 async fn diverged_member_fails_the_initial_corruption_check() {
-    let members = Member::cluster(3).into_iter();
     let gate = ["--feature-gates", "InitialCorruptCheck=true"];
-    let mut members: Vec<_> = members.map(|member| member.with(&gate)).collect();
-    start(&mut members);
-    put(&members[0], "key").await.unwrap();
-    let id = id_of(&members[2]).await;
-    assert!(members[2].terminate().success());
+    let mut members = Cluster::temporary(3).with_args(&gate).started();
+    members[0].put("key", "value").await;
+    let id = members[2].id().await;
+    members[2].terminate();
     members[2].start();
     members[2].wait_for_log("initial corruption checking passed; no corruption");
-    assert!(members[2].terminate().success());
+    members[2].terminate();
     corrupt_newest_value(&members[2]);
-    members[2].launch();
-    let (status, log) = members[2].wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("checkInitialHashKV failed"), "{log}");
+    let log = members[2].assert_start_fails("checkInitialHashKV failed");
     let reason = format!("{id:x} found data inconsistency with peers");
-    assert!(log.contains(&reason), "{log}");
+    assert_contains(&log, &reason);
     assert!(corrupt_alarms(&members[0]).await.is_empty());
-    put(&members[0], "key").await.unwrap();
+    members[0].put("key", "value").await;
 }

@@ -2,21 +2,16 @@
 //!
 //! These tests use HTTP directly, because tonic's client would enforce the timeout itself.
 
-use std::io::{Read as _, Write as _};
-use std::time::Duration;
-
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use prost::Message;
 use quorate_net::grpc::v3lockpb::lock_client::LockClient;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::{etcdserverpb as pb, v3lockpb};
+use quorate_proto::v3lockpb;
+use quorate_testkit::http::{Response, request, send};
+use quorate_testkit::{Member, TIMEOUT, assert_contains, requests};
 use tokio::net::TcpStream;
 
-use crate::support::{Member, Proxy};
-
-/// Timeout that is only reached if the server never cancels a call.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::proxy::Proxy;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -60,24 +55,15 @@ async fn call(address: &str, path: &str, timeout: &str, message: &impl Message) 
         let code = headers["grpc-status"].to_str().unwrap().parse().unwrap();
         (head.status.as_u16(), code)
     };
-    let finished = tokio::time::timeout(TEST_TIMEOUT, finished).await;
+    let finished = tokio::time::timeout(TIMEOUT, finished).await;
     finished.unwrap()
 }
 
-/// Calls the JSON gateway and returns the raw HTTP response.
-fn post(member: &Member, path: &str, timeout: &str, json: &str) -> String {
-    let mut stream = std::net::TcpStream::connect(member.client_address()).unwrap();
-    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-    let request = format!(
-        "POST /v3/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
-         grpc-timeout: {timeout}\r\ncontent-length: {}\r\n\r\n{json}",
-        json.len()
-    );
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    let read = stream.read_to_string(&mut response);
-    read.unwrap();
-    response
+/// Calls the JSON gateway.
+fn post(member: &Member, path: &str, timeout: &str, json: &str) -> Response {
+    let headers = ["host: localhost", &format!("grpc-timeout: {timeout}")];
+    let request = request(&format!("POST /v3/{path}"), &headers, json);
+    send(&member.client_address(), &request).unwrap()
 }
 
 fn lock(lease: i64) -> v3lockpb::LockRequest {
@@ -85,59 +71,35 @@ fn lock(lease: i64) -> v3lockpb::LockRequest {
     v3lockpb::LockRequest { name, lease }
 }
 
-fn put() -> pb::PutRequest {
-    pb::PutRequest {
-        key: "k".into(),
-        ..Default::default()
-    }
-}
-
-fn watch() -> pb::WatchRequest {
-    let create = pb::WatchCreateRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
-    let request_union = Some(RequestUnion::CreateRequest(create));
-    pb::WatchRequest { request_union }
-}
-
 #[tokio::test]
 async fn waiting_calls_and_streams_end_at_their_deadline() {
-    let member = Member::alone();
-    let mut locks = LockClient::new(member.channel().await);
+    let member = Member::single().started();
+    let mut locks = LockClient::new(member.channel());
     locks.lock(lock(0)).await.unwrap();
+    let watch = requests::watch("k", "", 0);
     let flags = ["--endpoints", &member.client_address()];
-    let proxy = Proxy::start("grpc-proxy", &flags, "started gRPC proxy");
-    for address in [member.client_address(), proxy.address()] {
+    let proxy = Proxy::start("grpc-proxy", &flags);
+    for address in [member.client_address(), proxy.address.clone()] {
         let locked = call(&address, "/v3lockpb.Lock/Lock", "50m", &lock(0)).await;
         assert_eq!(locked, (200, 4));
-        assert_eq!(call(&address, WATCH, "50m", &watch()).await, (200, 4));
+        assert_eq!(call(&address, WATCH, "50m", &watch).await, (200, 4));
     }
 
     let exceeded = r#"{"code":4,"message":"context deadline exceeded"}"#;
     let locked = post(&member, "lock/lock", "50m", r#"{"name":"bA=="}"#);
-    assert!(
-        locked.starts_with("HTTP/1.1 504") && locked.ends_with(exceeded),
-        "{locked}"
-    );
-    let watched = post(
-        &member,
-        "watch",
-        "50m",
-        r#"{"create_request":{"key":"aw=="}}"#,
-    );
-    assert!(
-        watched.contains(&format!(r#"{{"error":{exceeded}}}"#)),
-        "{watched}"
-    );
+    assert_eq!((locked.status, locked.text.as_str()), (504, exceeded));
+    let create = r#"{"create_request":{"key":"aw=="}}"#;
+    let watched = post(&member, "watch", "50m", create);
+    assert_contains(&watched.text, &format!(r#"{{"error":{exceeded}}}"#));
 }
 
 #[tokio::test]
 async fn unread_stream_is_canceled_at_its_deadline() {
-    let member = Member::alone();
-    let response = start_call(&member.client_address(), WATCH, "50m", &watch(), 0).await;
+    let member = Member::single().started();
+    let watch = requests::watch("k", "", 0);
+    let response = start_call(&member.client_address(), WATCH, "50m", &watch, 0).await;
     let outcome = async { response.await?.into_body().data().await.transpose() };
-    let outcome = tokio::time::timeout(TEST_TIMEOUT, outcome).await;
+    let outcome = tokio::time::timeout(TIMEOUT, outcome).await;
     // On a slow machine the deadline passes before there is anything to send.
     match outcome.unwrap() {
         Err(reset) => assert_eq!(reset.reason(), Some(h2::Reason::CANCEL)),
@@ -147,11 +109,11 @@ async fn unread_stream_is_canceled_at_its_deadline() {
 
 #[tokio::test]
 async fn a_write_with_an_expired_or_malformed_timeout_is_not_applied() {
-    let member = Member::alone();
-    let address = member.client_address();
-    assert_eq!(call(&address, PUT, "0S", &put()).await, (200, 4));
-    assert_eq!(call(&address, PUT, "5s", &put()).await, (400, 13));
-    assert_eq!(call(&address, PUT, "99999999H", &put()).await, (200, 0));
+    let member = Member::single().started();
+    let (address, put) = (member.client_address(), requests::put("k", ""));
+    assert_eq!(call(&address, PUT, "0S", &put).await, (200, 4));
+    assert_eq!(call(&address, PUT, "5s", &put).await, (400, 13));
+    assert_eq!(call(&address, PUT, "99999999H", &put).await, (200, 0));
     for (timeout, expected) in [
         ("-1S", "context deadline exceeded"),
         ("5s", r#"{"code":3,"message":"invalid grpc-timeout: 5s"}"#),
@@ -159,6 +121,6 @@ async fn a_write_with_an_expired_or_malformed_timeout_is_not_applied() {
         ("+123456789S", r#""revision":"4""#),
     ] {
         let response = post(&member, "kv/put", timeout, r#"{"key":"aw=="}"#);
-        assert!(response.contains(expected), "{timeout}: {response}");
+        assert_contains(&response.text, expected);
     }
 }

@@ -5,42 +5,23 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_proto::etcdserverpb as pb;
-
-use crate::support::Member;
+use quorate_testkit::Member;
 
 fn new_member(flags: &[&str]) -> Member {
-    Member::cluster(1).remove(0).with(flags)
+    Member::single().with_args(flags)
 }
 
 fn path_in(root: &Path, relative: &str) -> String {
     format!("{}/{relative}", root.display())
 }
 
-/// Launches the member, asserts that it exits with 1, and returns its log.
-fn failed_start_log(member: &mut Member) -> String {
-    member.launch();
-    let (status, log) = member.wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    log
-}
-
 async fn assert_write_survives_a_crash(member: &mut Member) {
     member.start();
-    let put = pb::PutRequest {
-        key: "key".into(),
-        ..Default::default()
-    };
-    member.kv().await.put(put).await.unwrap();
+    member.put("key", "").await;
     member.kill();
     member.start();
-    let get = pb::RangeRequest {
-        key: "key".into(),
-        ..Default::default()
-    };
-    let found = member.kv().await.range(get).await.unwrap();
-    assert_eq!(found.get_ref().count, 1);
-    assert!(member.terminate().success());
+    assert!(member.has_key("key").await);
+    member.terminate();
 }
 
 fn has_segment(directory: &Path) -> bool {
@@ -122,7 +103,7 @@ fn dangling_symlink_or_regular_file_is_rejected_and_not_modified() {
             ("file", "not a directory"),
         ] {
             let path = path_in(root, path);
-            let log = failed_start_log(&mut new_member(&[flag, &path]));
+            let log = new_member(&[flag, &path]).assert_start_fails("");
             assert!(log.to_lowercase().contains(reason), "{log}");
         }
     }
@@ -134,33 +115,28 @@ fn dangling_symlink_or_regular_file_is_rejected_and_not_modified() {
 fn two_members_cannot_share_a_wal_directory() {
     let wal = tempfile::tempdir().unwrap();
     let flags = ["--wal-dir", wal.path().to_str().unwrap()];
-    let mut first = new_member(&flags);
-    first.start();
-    let log = failed_start_log(&mut new_member(&flags));
-    assert!(log.contains("each member needs its own"), "{log}");
+    let _first = new_member(&flags).started();
+    new_member(&flags).assert_start_fails("each member needs its own");
 }
 
 #[test]
 fn an_empty_wal_directory_does_not_hide_the_members_wal() {
-    let mut member = Member::alone();
+    let mut member = Member::single().started();
     // Kill the member so that it writes no checkpoint. Only the WAL then shows that it has run
     // before.
     member.kill();
     let wal = tempfile::tempdir().unwrap();
-    let log = failed_start_log(&mut member.with(&["--wal-dir", wal.path().to_str().unwrap()]));
-    assert!(
-        log.contains("move the *.wal files to the --wal-dir"),
-        "{log}"
-    );
+    let mut member = member.with_flag("--wal-dir", wal.path().display());
+    member.assert_start_fails("move the *.wal files to the --wal-dir");
     assert!(!has_segment(wal.path()));
 }
 
 #[test]
 fn startup_removes_the_files_of_an_interrupted_checkpoint() {
-    let mut member = Member::alone();
+    let mut member = Member::single().started();
     member.kill();
     let leftovers = ["snap/db.tmp", "snap/tmp.1", "wal/1.tmp"];
-    let leftovers = leftovers.map(|name| member.data_dir().join("member").join(name));
+    let leftovers = leftovers.map(|name| member.data_dir.join("member").join(name));
     for path in &leftovers {
         fs::write(path, "half of it").unwrap();
     }

@@ -1,128 +1,82 @@
 //! Tests of v3 discovery, in which new members find each other through a token in an existing
 //! cluster.
 
-use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::{CertificateAuthority, Cluster, Member, assert_contains, free_address};
 
-use crate::authority::Authority;
-use crate::cluster::{has, start};
 use crate::membership_changes::{member_ids, put};
-use crate::support::{Member, free_port};
 
 async fn set_cluster_size(service: &Member, token: &str, size: &str) {
-    write(
-        service,
-        format!("/_etcd/registry/{token}/_config/size"),
-        size,
-    )
-    .await;
+    let key = format!("/_etcd/registry/{token}/_config/size");
+    service.put(&key, size).await;
 }
 
-async fn write(service: &Member, key: String, value: &str) {
-    let request = pb::PutRequest {
-        key: key.into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    };
-    service.kv().await.put(request).await.unwrap();
-}
-
-fn failed_start_log(mut member: Member) -> String {
-    member.launch();
-    let (status, log) = member.wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    log
+/// Configures a member that finds its peers through the discovery `token` on `service`.
+fn discovering(service: &Member, number: usize, token: &str) -> Member {
+    Member::temporary(number)
+        .with_args(&["--initial-cluster=", "--discovery-token", token])
+        .with_flag("--discovery-endpoints", service.client_address())
 }
 
 #[tokio::test]
 async fn members_bootstrap_through_a_token_until_the_cluster_is_full() {
-    let service = Member::alone();
+    let service = Member::single().started();
     set_cluster_size(&service, "t1", "3").await;
-    let mut members: Vec<_> = (0..3)
-        .map(|number| Member::discovering(&service, number, "t1"))
-        .collect();
+    let mut members = Cluster::from_members((0..3).map(|n| discovering(&service, n, "t1")));
     // A member that is waiting for its peers exits on SIGTERM, and keeps its identity when
     // restarted.
     members[1].launch();
     members[1].wait_for_log("waiting for peers from discovery service");
-    assert!(members[1].terminate().success());
-    start(&mut members);
+    members[1].terminate();
+    members.start();
     put(&members[0], "key").await;
     let ids = member_ids(&members[0]).await;
     assert_eq!(ids.len(), 3);
-    for member in &members {
-        assert!(has(member, "key", false).await);
+    for member in members.iter() {
+        assert!(member.has_key("key").await);
         assert_eq!(member_ids(member).await, ids);
     }
-    let late = failed_start_log(Member::discovering(&service, 3, "t1"));
-    assert!(late.contains("failed to join discovery cluster (discovery: cluster is full)"));
-    assert!(late.contains("do not reuse discovery token"), "{late}");
+    let full = "failed to join discovery cluster (discovery: cluster is full)";
+    let log = discovering(&service, 3, "t1").assert_start_fails(full);
+    assert_contains(&log, "do not reuse discovery token");
 
     // A member with existing data restarts without the discovery service.
     drop(service);
     members[2].kill();
     members[2].start();
-    assert!(has(&members[2], "key", false).await);
+    assert!(members[2].has_key("key").await);
 }
 
 #[tokio::test]
 async fn misconfigured_token_is_rejected_with_etcd_errors() {
-    let service = Member::alone();
-    let log = failed_start_log(Member::discovering(&service, 0, "unknown"));
-    assert!(log.contains("(discovery: size key not found)"), "{log}");
+    let service = Member::single().started();
+    discovering(&service, 0, "unknown").assert_start_fails("(discovery: size key not found)");
     for (token, size) in [("zero", "0"), ("word", "three")] {
         set_cluster_size(&service, token, size).await;
-        let log = failed_start_log(Member::discovering(&service, 0, token));
-        assert!(log.contains("(discovery: size key is bad)"), "{log}");
+        discovering(&service, 0, token).assert_start_fails("(discovery: size key is bad)");
     }
     set_cluster_size(&service, "bad", "2").await;
-    write(
-        &service,
-        "/_etcd/registry/bad/members/1".into(),
-        "m9=nonsense",
-    )
-    .await;
-    let log = failed_start_log(Member::discovering(&service, 0, "bad"));
-    assert!(log.contains("(discovery: invalid peer URL)"), "{log}");
+    let key = "/_etcd/registry/bad/members/1";
+    service.put(key, "m9=nonsense").await;
+    discovering(&service, 0, "bad").assert_start_fails("(discovery: invalid peer URL)");
 
     set_cluster_size(&service, "twice", "2").await;
-    let twin = Member::discovering(&service, 0, "twice");
+    let mut twin = discovering(&service, 0, "twice");
     let entry = format!("m8={}", twin.peer_url);
-    write(&service, "/_etcd/registry/twice/members/1".into(), &entry).await;
-    let log = failed_start_log(twin);
-    assert!(log.contains("has duplicate url"), "{log}");
-}
-
-/// Starts a discovery service with an additional TLS listener that requires client certificates.
-/// Returns the service and that listener's address.
-fn tls_service(ca: &Authority) -> (Member, String) {
-    ca.issue("service", "", &["localhost", "127.0.0.1"]);
-    let member = Member::cluster(1).remove(0);
-    let tls_address = format!("127.0.0.1:{}", free_port());
-    let urls = format!("http://{},https://{tls_address}", member.client_address());
-    let files = ["service.pem", "service.key"].map(|name| ca.path(name));
-    let mut member = member.with(&[
-        "--listen-client-urls",
-        &urls,
-        "--advertise-client-urls",
-        &urls,
-        "--cert-file",
-        &files[0],
-        "--key-file",
-        &files[1],
-        "--client-cert-auth",
-        "--trusted-ca-file",
-        &ca.certificate(),
-    ]);
-    member.start();
-    (member, tls_address)
+    service.put("/_etcd/registry/twice/members/1", &entry).await;
+    twin.assert_start_fails("has duplicate url");
 }
 
 #[tokio::test]
 async fn discovery_works_over_mutual_tls() {
-    let ca = Authority::new();
-    let (service, tls_address) = tls_service(&ca);
+    let ca = CertificateAuthority::new();
+    let tls_address = free_address();
+    let service = Member::single()
+        .with_tls_listener(&tls_address)
+        .with_certificate(&ca)
+        .with_client_cert_auth(&ca)
+        .started();
     ca.issue("member", "", &[]);
-    let ca_file = ca.certificate();
+    let ca_file = ca.ca_file();
     let [certificate, key] = ["member.pem", "member.key"].map(|name| ca.path(name));
     let client_cert = ["--discovery-cert", &certificate, "--discovery-key", &key];
     let verified = ["--discovery-cacert", &ca_file];
@@ -134,33 +88,25 @@ async fn discovery_works_over_mutual_tls() {
     {
         let token = format!("t{number}");
         set_cluster_size(&service, &token, "1").await;
-        let mut member = Member::discovering(&service, number, &token)
-            .with(&["--discovery-endpoints", endpoint])
-            .with(&client_cert)
-            .with(flags);
-        member.start();
+        let member = discovering(&service, number, &token)
+            .with_args(&["--discovery-endpoints", endpoint])
+            .with_args(&client_cert)
+            .with_args(flags)
+            .started();
         put(&member, "key").await;
     }
 
     // Discovery keeps retrying if the member does not trust the service's certificate, or has no
     // client certificate.
     set_cluster_size(&service, "t", "1").await;
-    for flags in [
-        &client_cert[..],
-        &[
-            "--discovery-insecure-transport=false",
-            verified[0],
-            verified[1],
-        ],
-    ] {
-        let mut member = Member::discovering(&service, 8, "t")
-            .with(&["--discovery-endpoints", &https])
-            .with(flags);
+    let trusting = [&verified[..], &["--discovery-insecure-transport=false"]].concat();
+    for flags in [&client_cert[..], &trusting] {
+        let mut member = discovering(&service, 8, "t")
+            .with_args(&["--discovery-endpoints", &https])
+            .with_args(flags);
         member.launch();
         member.wait_for_log("retry connecting to discovery service");
     }
-    let without_key = Member::discovering(&service, 9, "t").with(&client_cert[..2]);
-    let log = failed_start_log(without_key);
-    let expected_message = "KeyFile and CertFile must both be present";
-    assert!(log.contains(expected_message), "{log}");
+    let mut without_key = discovering(&service, 9, "t").with_args(&client_cert[..2]);
+    without_key.assert_start_fails("KeyFile and CertFile must both be present");
 }

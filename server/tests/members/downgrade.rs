@@ -3,10 +3,10 @@
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use quorate_testkit::{Cluster, Member, wait_until};
 use tonic::{Code, Status};
 
-use crate::cluster::start;
-use crate::support::Member;
+use crate::assert_rejected;
 
 async fn downgrade(
     member: &Member,
@@ -17,63 +17,34 @@ async fn downgrade(
         action: action.into(),
         version: version.to_owned(),
     };
-    let response = member.maintenance().await.downgrade(request).await?;
+    let response = member.maintenance().downgrade(request).await?;
     Ok(response.into_inner().version)
 }
 
-async fn status(member: &Member) -> pb::StatusResponse {
-    let mut maintenance = member.maintenance().await;
-    let status = maintenance.status(pb::StatusRequest {}).await;
-    status.unwrap().into_inner()
-}
-
 /// Polls the member's status until it reports the storage version `version`.
-async fn wait_for_storage_version(member: &Member, version: &str) {
-    loop {
-        if status(member).await.storage_version == version {
-            return;
-        }
-        tokio::task::yield_now().await;
-    }
+pub(crate) async fn wait_for_storage_version(member: &Member, version: &str) {
+    let is_reached = async || member.status().await.storage_version == version;
+    wait_until(&format!("the storage version is {version}"), is_reached).await;
 }
 
 #[tokio::test]
 async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
-    for member in &members {
+    let mut members = Cluster::temporary(3).started();
+    for member in members.iter() {
         wait_for_storage_version(member, "3.7.0").await;
     }
     use DowngradeAction::{Cancel, Enable, Validate};
-    for (version, code, expected_message) in [
-        (
-            "",
-            Code::InvalidArgument,
-            "etcdserver: wrong downgrade target version format",
-        ),
-        (
-            "x",
-            Code::InvalidArgument,
-            "etcdserver: wrong downgrade target version format",
-        ),
-        (
-            "3.5.0",
-            Code::InvalidArgument,
-            "etcdserver: invalid downgrade target version",
-        ),
-        (
-            "3.7.0",
-            Code::InvalidArgument,
-            "etcdserver: invalid downgrade target version",
-        ),
+    let malformed = "etcdserver: wrong downgrade target version format";
+    let invalid = "etcdserver: invalid downgrade target version";
+    for (version, message) in [
+        ("", malformed),
+        ("x", malformed),
+        ("3.5.0", invalid),
+        ("3.7.0", invalid),
     ] {
         for action in [Validate, Enable] {
-            let rejected = downgrade(&members[1], action, version).await.unwrap_err();
-            assert_eq!(
-                (rejected.code(), rejected.message()),
-                (code, expected_message),
-                "{version}"
-            );
+            let result = downgrade(&members[1], action, version).await;
+            assert_rejected(result, (Code::InvalidArgument, message));
         }
     }
     // As in etcd, `Cancel` succeeds even if no downgrade is in progress.
@@ -88,9 +59,9 @@ async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
         rejected.is_err(),
         "the request fails whether or not the cluster version has changed yet"
     );
-    for member in &members {
+    for member in members.iter() {
         member.wait_for_log("The server is ready to downgrade");
-        let status = status(member).await;
+        let status = member.status().await;
         assert_eq!(status.storage_version, "3.6.0");
         let expected = pb::DowngradeInfo {
             enabled: true,
@@ -105,14 +76,14 @@ async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
     );
 
     // The downgrade state survives a restart.
-    assert!(members[2].terminate().success());
+    members[2].terminate();
     members[2].start();
-    assert!(status(&members[2]).await.downgrade_info.unwrap().enabled);
+    assert!(members[2].status().await.downgrade_info.unwrap().enabled);
     downgrade(&members[2], Cancel, "").await.unwrap();
-    for member in &members {
+    for member in members.iter() {
         wait_for_storage_version(member, "3.7.0").await;
         assert_eq!(
-            status(member).await.downgrade_info,
+            member.status().await.downgrade_info,
             Some(pb::DowngradeInfo::default())
         );
     }

@@ -8,11 +8,9 @@ use std::io::Read as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb as pb;
-
-use crate::auth::{login, with_token};
-use crate::support::Member;
+use quorate_testkit::requests::{authenticate, with_token};
+use quorate_testkit::{Member, requests};
 
 const FILES: [(&str, &[u8]); 3] = [
     ("snap/db", include_bytes!("../data/release-1/db.gz")),
@@ -45,7 +43,7 @@ async fn range(
     token: &str,
     request: pb::RangeRequest,
 ) -> Vec<(String, String, i64)> {
-    let response = member.kv().await.range(with_token(token, request)).await;
+    let response = member.kv().range(with_token(token, request)).await;
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let kvs = response.unwrap().into_inner().kvs;
     kvs.iter()
@@ -59,17 +57,15 @@ fn row(key: &str, value: &str, lease: i64) -> (String, String, i64) {
 
 #[tokio::test]
 async fn data_directory_of_the_first_release_loads_completely() {
-    let mut member = Member::cluster(1).remove(0);
-    unpack(&member.data_dir());
+    let mut member = Member::single();
+    unpack(&member.data_dir);
     member.start();
     for _ in 0..2 {
-        let root = login(&member, "root", "secret").await.unwrap();
+        let mut auth = member.auth();
+        let root = auth.authenticate(authenticate("root", "secret")).await;
+        let root = root.unwrap().into_inner().token;
 
-        let all = pb::RangeRequest {
-            key: Bytes::from_static(b"\0"),
-            range_end: Bytes::from_static(b"\0"),
-            ..pb::RangeRequest::default()
-        };
+        let all = requests::range("\0", "\0");
         let expected = [
             row("binary", "café \u{1}", 0),
             row("fruit/apple", "v5", 0),
@@ -84,12 +80,8 @@ async fn data_directory_of_the_first_release_loads_completely() {
             [row("fruit/apple", "v4", 0)]
         );
 
-        let hash = pb::HashKvRequest { revision: 15 };
-        let hash = member
-            .maintenance()
-            .await
-            .hash_kv(with_token(&root, hash))
-            .await;
+        let hash = with_token(&root, pb::HashKvRequest { revision: 15 });
+        let hash = member.maintenance().hash_kv(hash).await;
         let hash = hash.unwrap().into_inner();
         assert_eq!((hash.hash, hash.compact_revision), (2_875_662_828, 5));
 
@@ -97,15 +89,11 @@ async fn data_directory_of_the_first_release_loads_completely() {
             id: LEASE,
             keys: true,
         };
-        let lease = member
-            .lease()
-            .await
-            .lease_time_to_live(with_token(&root, lease))
-            .await;
+        let lease = with_token(&root, lease);
+        let lease = member.lease().lease_time_to_live(lease).await;
         let lease = lease.unwrap().into_inner();
         assert_eq!((lease.granted_ttl, lease.keys.len()), (1_000_000_000, 2));
 
-        let mut auth = AuthClient::new(member.channel().await);
         let users = auth
             .user_list(with_token(&root, pb::AuthUserListRequest {}))
             .await;
@@ -121,10 +109,11 @@ async fn data_directory_of_the_first_release_loads_completely() {
             (&permission.key[..], &permission.range_end[..]),
             (&b"fruit/"[..], &b"fruit0"[..])
         );
-        login(&member, "ada", "lovelace").await.unwrap();
+        let ada = authenticate("ada", "lovelace");
+        auth.authenticate(ada).await.unwrap();
 
         // Restart, so that the second iteration checks the files as rewritten by this release.
-        assert!(member.terminate().success());
+        member.terminate();
         member.start();
     }
 }

@@ -3,32 +3,25 @@
 use std::net::Ipv4Addr;
 
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::{DnsServer, Member, free_port, in_network_namespace, requests};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
-use crate::name_server::{Zone, in_own_network};
-use crate::ports::free_port;
-use crate::support::{Member, Proxy};
-
-const READY: &str = "ready to proxy client requests";
+use crate::proxy::Proxy;
 
 /// Opens a new connection through `gateway` and returns the ID of the member that responds.
 async fn responding_member_id(gateway: &Proxy) -> u64 {
-    let range = pb::RangeRequest {
-        key: "k".into(),
-        ..pb::RangeRequest::default()
-    };
-    let result = KvClient::new(gateway.channel().await).range(range).await;
+    let range = requests::get("k");
+    let result = KvClient::new(gateway.channel()).range(range).await;
     let header = result.unwrap().into_inner().header;
     header.unwrap().member_id
 }
 
 #[tokio::test]
 async fn connections_are_balanced_round_robin() {
-    let (one, other) = (Member::alone(), Member::alone());
+    let (one, other) = (Member::single().started(), Member::single().started());
     let endpoints = format!("http://{},{}", one.client_address(), other.client_address());
-    let gateway = Proxy::start("gateway", &["--endpoints", &endpoints], READY);
+    let gateway = Proxy::start("gateway", &["--endpoints", &endpoints]);
     let mut member_ids = Vec::new();
     for _ in 0..4 {
         member_ids.push(responding_member_id(&gateway).await);
@@ -39,18 +32,18 @@ async fn connections_are_balanced_round_robin() {
 
 #[tokio::test]
 async fn unreachable_endpoint_is_deactivated_until_it_recovers() {
-    let mut member = Member::cluster(1).remove(0);
+    let mut member = Member::single();
     let endpoints = format!("127.0.0.1:{},{}", free_port(), member.client_address());
     let flags = ["--endpoints", &endpoints, "--retry-delay", "100ms"];
-    let gateway = Proxy::start("gateway", &flags, READY);
+    let gateway = Proxy::start("gateway", &flags);
     // No endpoint is up yet, so the gateway closes the connection without sending anything.
-    let mut client = TcpStream::connect(gateway.address()).await.unwrap();
+    let mut client = TcpStream::connect(&gateway.address).await.unwrap();
     let received = client.read(&mut [0; 1]).await;
     assert!(matches!(received, Ok(0) | Err(_)), "{received:?}");
-    gateway.wait_for_log("deactivated endpoint");
-    gateway.wait_for_log("failed to activate endpoint");
+    gateway.process.wait_for_log("deactivated endpoint");
+    gateway.process.wait_for_log("failed to activate endpoint");
     member.start();
-    gateway.wait_for_log("\"msg\":\"activated\"");
+    gateway.process.wait_for_log("\"msg\":\"activated\"");
     let first = responding_member_id(&gateway).await;
     assert_eq!(
         responding_member_id(&gateway).await,
@@ -61,31 +54,26 @@ async fn unreachable_endpoint_is_deactivated_until_it_recovers() {
 
 #[tokio::test]
 async fn endpoints_are_discovered_through_dns_srv() {
-    if !in_own_network("gateway::endpoints_are_discovered_through_dns_srv") {
+    if !in_network_namespace() {
         return;
     }
-    let member = Member::alone();
+    let member = Member::single().started();
     let address = member.client_address();
     let (_, port) = address.rsplit_once(':').unwrap();
-    let port = port.parse().unwrap();
-    Zone::default()
-        .service(
-            "_etcd-client._tcp.cluster.test.",
-            0,
-            "m1.cluster.test.",
-            port,
-        )
-        .host("m1.cluster.test.", Ipv4Addr::LOCALHOST)
+    let (port, host) = (port.parse().unwrap(), "m1.cluster.test.");
+    DnsServer::default()
+        .service("_etcd-client._tcp.cluster.test.", 0, host, port)
+        .host(host, Ipv4Addr::LOCALHOST)
         .serve("127.0.0.1:53");
     let by_dns = ["--discovery-srv", "cluster.test"];
     let insecure_flags = [&by_dns[..], &["--insecure-discovery"]].concat();
-    let gateway = Proxy::start("gateway", &insecure_flags, READY);
+    let gateway = Proxy::start("gateway", &insecure_flags);
     let member_id = responding_member_id(&gateway).await;
-    let proxy = Proxy::start("grpc-proxy", &insecure_flags, "started gRPC proxy");
+    let proxy = Proxy::start("grpc-proxy", &insecure_flags);
     assert_eq!(responding_member_id(&proxy).await, member_id);
     // Without `--insecure-discovery`, the gateway ignores plaintext endpoints and falls back to the
     // default endpoint.
-    let secure_gateway = Proxy::start("gateway", &by_dns, READY);
-    secure_gateway.wait_for_log("is insecure");
-    secure_gateway.wait_for_log("127.0.0.1:2379");
+    let secure_gateway = Proxy::start("gateway", &by_dns);
+    secure_gateway.process.wait_for_log("is insecure");
+    secure_gateway.process.wait_for_log("127.0.0.1:2379");
 }

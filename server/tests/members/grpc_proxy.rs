@@ -1,55 +1,31 @@
 //! End-to-end tests of the gRPC proxy, `quorate grpc-proxy start`.
 
-use std::time::Duration;
-
 use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_net::grpc::etcdserverpb::cluster_client::ClusterClient;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
-use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_net::grpc::v3lockpb::lock_client::LockClient;
-use quorate_net::tls::TlsInfo;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::v3lockpb::LockRequest;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use quorate_testkit::requests::{enable_auth, open_watch, put, range, with_token};
+use quorate_testkit::{
+    CertificateAuthority, Member, TIMEOUT, assert_contains, free_port, http, requests, tls_channel,
+    wait_until,
+};
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Streaming};
 
-use crate::auth_matrix;
-use crate::authority::Authority;
-use crate::client_security;
-use crate::ports::free_port;
-use crate::support::{Member, Proxy};
-
-const READY: &str = "started gRPC proxy";
-/// Generous timeout that no operation should reach, even on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::assert_rejected;
+use crate::client_security::{assert_rejects_plaintext, tls_member};
+use crate::metrics::Metrics;
+use crate::proxy::Proxy;
 
 fn proxy(member: &Member, flags: &[&str]) -> Proxy {
     let endpoint = member.client_address();
     let mut all = vec!["--endpoints", &endpoint];
     all.extend_from_slice(flags);
-    Proxy::start("grpc-proxy", &all, READY)
-}
-
-fn range(key: &str, range_end: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        ..pb::RangeRequest::default()
-    }
-}
-
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..pb::PutRequest::default()
-    }
+    Proxy::start("grpc-proxy", &all)
 }
 
 /// Sends a range request and returns the key-value pairs as strings.
@@ -69,11 +45,7 @@ async fn write(channel: Channel, key: &str, value: &str) -> i64 {
 }
 
 /// A single watch on its own gRPC stream.
-struct Watcher {
-    /// Keeps the stream open.
-    _requests: mpsc::Sender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
-}
+struct Watcher(requests::WatchStream);
 
 impl Watcher {
     async fn new(channel: Channel, key: &str, start_revision: i64) -> Self {
@@ -88,29 +60,13 @@ impl Watcher {
         key: &str,
         start_revision: i64,
     ) -> (Self, pb::WatchResponse) {
-        let (requests, body) = mpsc::channel(4);
-        let create = pb::WatchCreateRequest {
-            key: key.to_owned().into(),
-            start_revision,
-            ..pb::WatchCreateRequest::default()
-        };
-        let create = pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
-        requests.send(create).await.unwrap();
-        let opened = WatchClient::new(channel)
-            .watch(ReceiverStream::new(body))
-            .await;
-        let mut watcher = Self {
-            _requests: requests,
-            responses: opened.unwrap().into_inner(),
-        };
+        let mut watcher = Self(open_watch(channel, key, start_revision).await);
         let created = watcher.next().await;
         (watcher, created)
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let response = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
+        let response = tokio::time::timeout(TIMEOUT, self.0.message()).await;
         let response = response.unwrap();
         response.unwrap().unwrap()
     }
@@ -125,47 +81,24 @@ impl Watcher {
     }
 }
 
-/// Sends a GET request and returns the status code and the body.
-async fn http_get(address: &str, path: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    let code = head.split(' ').nth(1).unwrap();
-    (code.to_owned(), body.to_owned())
+/// Returns the proxy's own metric `etcd_grpc_proxy_<name>_total`.
+fn proxy_metric(proxy: &Proxy, name: &str) -> f64 {
+    let metrics = Metrics::scrape(&proxy.address, "/proxy/metrics");
+    metrics.value(&format!("etcd_grpc_proxy_{name}_total"))
 }
 
-/// Scrapes the metrics endpoint at `path` and returns the value of the metric `name`.
-async fn metric(address: &str, path: &str, name: &str) -> String {
-    let (_, text) = http_get(address, path).await;
-    let mut lines = text.lines();
-    let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {name} in\n{text}"))
-        .to_owned()
-}
-
-/// Polls until the member's metric `name` equals `expected`. The member updates the metric only
-/// periodically.
-async fn wait_for_metric(member: &Member, name: &str, expected: &str) {
-    let mut attempts = tokio::time::interval(Duration::from_millis(20));
-    let mut found = String::new();
-    let reached = tokio::time::timeout(TIMEOUT, async {
-        while found != expected {
-            attempts.tick().await;
-            found = metric(&member.client_address(), "/metrics", name).await;
-        }
-    });
-    let reached = reached.await.is_ok();
-    assert!(reached, "{name} is {found}, not {expected}");
+/// Waits until the member has `count` watchers. It updates that metric only periodically.
+async fn wait_for_watchers(member: &Member, count: f64) {
+    let watchers = || Metrics::of(member).value("etcd_debugging_mvcc_watcher_total");
+    let description = format!("the member has {count} watchers");
+    wait_until(&description, async || watchers() == count).await;
 }
 
 #[tokio::test]
 async fn namespace_hides_keys_outside_its_prefix() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &["--namespace", "p/"]);
-    let (proxied, direct) = (proxy.channel().await, member.channel().await);
+    let (proxied, direct) = (proxy.channel(), member.channel());
     write(direct.clone(), "a", "other").await;
     write(direct.clone(), "z", "other").await;
     write(proxied.clone(), "k", "v").await;
@@ -184,13 +117,10 @@ async fn namespace_hides_keys_outside_its_prefix() {
         target_union: Some(pb::compare::TargetUnion::Version(1)),
         ..pb::Compare::default()
     };
-    let get = pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestRange(range("k", ""))),
-    };
+    let get = Operation::RequestRange(range("k", ""));
     let txn = pb::TxnRequest {
         compare: vec![compare],
-        success: vec![get],
-        failure: Vec::new(),
+        ..requests::txn([get])
     };
     let result = kv.txn(txn).await.unwrap().into_inner();
     assert!(result.succeeded);
@@ -221,9 +151,9 @@ async fn namespace_hides_keys_outside_its_prefix() {
 
 #[tokio::test]
 async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &[]);
-    let (proxied, direct) = (proxy.channel().await, member.channel().await);
+    let (proxied, direct) = (proxy.channel(), member.channel());
     write(proxied.clone(), "k", "1").await;
     let stale = pb::RangeRequest {
         serializable: true,
@@ -240,13 +170,10 @@ async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
         "1",
         "the write bypassed the proxy, so the cache is stale"
     );
-    let cache_metric = async |name: &str| {
-        let name = format!("etcd_grpc_proxy_cache_{name}_total");
-        metric(&proxy.address(), "/proxy/metrics", &name).await
-    };
-    assert_eq!(cache_metric("hits").await, "1");
-    assert_eq!(cache_metric("misses").await, "1");
-    assert_eq!(cache_metric("keys").await, "1");
+
+    assert_eq!(proxy_metric(&proxy, "cache_hits"), 1.0);
+    assert_eq!(proxy_metric(&proxy, "cache_misses"), 1.0);
+    assert_eq!(proxy_metric(&proxy, "cache_keys"), 1.0);
     assert_eq!(
         value(range("k", "")).await,
         "2",
@@ -258,7 +185,7 @@ async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
         "the linearizable read refreshed the cache"
     );
     write(proxied.clone(), "k", "3").await;
-    assert_eq!(cache_metric("keys").await, "0");
+    assert_eq!(proxy_metric(&proxy, "cache_keys"), 0.0);
     assert_eq!(value(stale.clone()).await, "3");
     let streamed = KvClient::new(proxied.clone()).range_stream(stale).await;
     let rejected = streamed.map(drop).unwrap_err();
@@ -267,27 +194,23 @@ async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
 
 #[tokio::test]
 async fn watchers_of_one_range_are_coalesced_after_catching_up() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &[]);
-    let first = write(member.channel().await, "k", "1").await;
+    let first = member.put("k", "1").await;
     let mut watchers = Vec::new();
     for _ in 0..8 {
-        watchers.push(Watcher::new(proxy.channel().await, "k", 0).await);
+        watchers.push(Watcher::new(proxy.channel(), "k", 0).await);
     }
-    let member_watchers = "etcd_debugging_mvcc_watcher_total";
-    wait_for_metric(&member, member_watchers, "1").await;
-    let shared = "etcd_grpc_proxy_watchers_coalescing_total";
-    assert_eq!(
-        metric(&proxy.address(), "/proxy/metrics", shared).await,
-        "7"
-    );
-    let second = write(member.channel().await, "k", "2").await;
+
+    wait_for_watchers(&member, 1.0).await;
+    assert_eq!(proxy_metric(&proxy, "watchers_coalescing"), 7.0);
+    let second = member.put("k", "2").await;
     for watcher in &mut watchers {
         assert_eq!(watcher.event().await, ("k".to_owned(), second));
     }
     // A watcher that starts at a past revision receives each past event once, then the same live
     // events as the other watchers.
-    let mut late = Watcher::new(proxy.channel().await, "k", first).await;
+    let mut late = Watcher::new(proxy.channel(), "k", first).await;
     let mut revisions = Vec::new();
     while revisions.len() < 2 {
         let response = late.next().await;
@@ -296,152 +219,139 @@ async fn watchers_of_one_range_are_coalesced_after_catching_up() {
     }
     assert_eq!(revisions, [first, second]);
     for round in 3..6 {
-        let revision = write(proxy.channel().await, "k", &round.to_string()).await;
+        let revision = write(proxy.channel(), "k", &round.to_string()).await;
         for watcher in watchers.iter_mut().chain([&mut late]) {
             assert_eq!(watcher.event().await, ("k".to_owned(), revision));
         }
     }
     // After catching up, the late watcher shares the upstream watch of the other watchers.
-    wait_for_metric(&member, member_watchers, "1").await;
-    let coalesced = "etcd_grpc_proxy_events_coalescing_total";
-    let coalesced = metric(&proxy.address(), "/proxy/metrics", coalesced).await;
-    assert!(coalesced.parse::<u64>().unwrap() >= 4 * 7, "{coalesced}");
+    wait_for_watchers(&member, 1.0).await;
+    let coalesced = proxy_metric(&proxy, "events_coalescing");
+    assert!(coalesced >= 4.0 * 7.0, "{coalesced}");
 }
 
 #[tokio::test]
 async fn watch_resumes_after_a_member_restart() {
-    let mut member = Member::alone();
+    let mut member = Member::single().started();
     let proxy = proxy(&member, &[]);
-    let mut watcher = Watcher::new(proxy.channel().await, "k", 0).await;
-    let before = write(proxy.channel().await, "k", "1").await;
+    let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
+    let before = write(proxy.channel(), "k", "1").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
     // The watcher on `quiet` stays in catch-up mode, on its own upstream stream, until its key has
     // an event.
-    write(proxy.channel().await, "other", "1").await;
-    let mut late = Watcher::new(proxy.channel().await, "quiet", before).await;
+    write(proxy.channel(), "other", "1").await;
+    let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();
     member.start();
-    let after = write(member.channel().await, "k", "2").await;
+    let after = member.put("k", "2").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), after));
-    let after = write(member.channel().await, "quiet", "2").await;
+    let after = member.put("quiet", "2").await;
     assert_eq!(late.event().await, ("quiet".to_owned(), after));
 }
 
 #[tokio::test]
 async fn watch_dropped_during_catch_up_releases_its_upstream_watches() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &[]);
-    let first = write(member.channel().await, "k", "1").await;
-    write(member.channel().await, "other", "1").await;
-    let watcher = Watcher::new(proxy.channel().await, "k", first + 1).await;
-    let member_watchers = "etcd_debugging_mvcc_watcher_total";
+    let first = member.put("k", "1").await;
+    member.put("other", "1").await;
+    let watcher = Watcher::new(proxy.channel(), "k", first + 1).await;
+
     // The proxy opens two upstream watches: one for catching up, and the shared one to join
     // afterward.
-    wait_for_metric(&member, member_watchers, "2").await;
+    wait_for_watchers(&member, 2.0).await;
     drop(watcher);
-    wait_for_metric(&member, member_watchers, "0").await;
+    wait_for_watchers(&member, 0.0).await;
 }
 
 #[tokio::test]
 async fn unauthorized_watcher_cannot_join_a_coalesced_watch() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &[]);
-    let _watcher = Watcher::new(proxy.channel().await, "k", 0).await;
-    crate::auth::set_up(&member).await.unwrap();
-    let (_rejected, created) = Watcher::request(proxy.channel().await, "k", 0).await;
+    let _watcher = Watcher::new(proxy.channel(), "k", 0).await;
+    enable_auth(member.channel()).await;
+    let (_rejected, created) = Watcher::request(proxy.channel(), "k", 0).await;
     assert!(created.created && created.canceled, "{created:?}");
     assert_eq!(created.cancel_reason, "etcdserver: user name is empty");
 }
 
 #[tokio::test]
 async fn requests_fail_over_to_a_live_member() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let endpoints = format!("127.0.0.1:{},{}", free_port(), member.client_address());
-    let proxy = Proxy::start("grpc-proxy", &["--endpoints", &endpoints], READY);
-    write(proxy.channel().await, "k", "v").await;
-    assert_eq!(read(proxy.channel().await, range("k", "")).await.len(), 1);
-    let healthy = (
-        "200".to_owned(),
-        r#"{"health":"true","reason":""}"#.to_owned(),
-    );
-    assert_eq!(http_get(&proxy.address(), "/health").await, healthy);
-    assert_eq!(http_get(&proxy.address(), "/proxy/health").await, healthy);
+    let proxy = Proxy::start("grpc-proxy", &["--endpoints", &endpoints]);
+    write(proxy.channel(), "k", "v").await;
+    assert_eq!(read(proxy.channel(), range("k", "")).await.len(), 1);
+    for path in ["/health", "/proxy/health"] {
+        let health = http::get(&proxy.address, path);
+        assert_eq!(health.status, 200);
+        assert_eq!(health.text, r#"{"health":"true","reason":""}"#);
+    }
     drop(member);
-    let (code, text) = http_get(&proxy.address(), "/health").await;
-    assert_eq!(code, "503", "{text}");
-    assert!(
-        text.starts_with(r#"{"health":"false","reason":"GET ERROR:"#),
-        "{text}"
-    );
+    let health = http::get(&proxy.address, "/health");
+    assert_eq!(health.status, 503, "{health:?}");
+    assert_contains(&health.text, r#"{"health":"false","reason":"GET ERROR:"#);
 }
 
 #[tokio::test]
 async fn auto_sync_switches_to_the_advertised_client_urls() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let member_address = member.client_address();
-    let gateway = Proxy::start(
-        "gateway",
-        &["--endpoints", &member_address],
-        "ready to proxy",
-    );
-    let endpoint = gateway.address();
+    let gateway = Proxy::start("gateway", &["--endpoints", &member_address]);
+    let endpoint = gateway.address.clone();
     let flags = [
         ["--endpoints", &endpoint],
         ["--endpoints-auto-sync-interval", "50ms"],
     ];
-    let proxy = Proxy::start("grpc-proxy", flags.as_flattened(), READY);
-    proxy.wait_for_log(&format!("[\"http://{}\"]", member.client_address()));
+    let proxy = Proxy::start("grpc-proxy", flags.as_flattened());
+    proxy
+        .process
+        .wait_for_log(&format!("[\"http://{}\"]", member.client_address()));
     drop(gateway);
-    write(proxy.channel().await, "k", "v").await;
-    assert_eq!(read(proxy.channel().await, range("k", "")).await.len(), 1);
+    write(proxy.channel(), "k", "v").await;
+    assert_eq!(read(proxy.channel(), range("k", "")).await.len(), 1);
 }
 
 #[tokio::test]
 async fn serializable_ordering_rejects_reads_from_a_lagging_member() {
     // Two separate clusters simulate one up-to-date member and one lagging member.
-    let (ahead, behind) = (Member::alone(), Member::alone());
-    write(ahead.channel().await, "k", "v").await;
+    let (ahead, behind) = (Member::single().started(), Member::single().started());
+    write(ahead.channel(), "k", "v").await;
     let endpoints = format!("{},{}", ahead.client_address(), behind.client_address());
     let flags = ["--endpoints", &endpoints];
     let ordered = [&flags[..], &["--experimental-serializable-ordering"]].concat();
-    let plain = Proxy::start("grpc-proxy", &flags, READY);
-    let ordered = Proxy::start("grpc-proxy", &ordered, READY);
+    let plain = Proxy::start("grpc-proxy", &flags);
+    let ordered = Proxy::start("grpc-proxy", &ordered);
     for proxy in [&plain, &ordered] {
-        assert_eq!(read(proxy.channel().await, range("k", "")).await.len(), 1);
+        assert_eq!(read(proxy.channel(), range("k", "")).await.len(), 1);
     }
     drop(ahead);
-    assert_eq!(read(plain.channel().await, range("k", "")).await, []);
-    let rejected = KvClient::new(ordered.channel().await)
-        .range(range("k", ""))
-        .await;
-    let rejected = rejected.unwrap_err();
+    assert_eq!(read(plain.channel(), range("k", "")).await, []);
+    let rejected = KvClient::new(ordered.channel()).range(range("k", "")).await;
     let expected_message = "etcdclient: no cluster members have a revision higher than the previously received revision";
-    assert_eq!(
-        (rejected.code(), rejected.message()),
-        (Code::Unknown, expected_message)
-    );
+    assert_rejected(rejected, (Code::Unknown, expected_message));
 }
 
 #[tokio::test]
 async fn pprof_is_opt_in_and_zero_size_limits_mean_the_default() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let path = "/debug/pprof/cmdline";
     let without_pprof = proxy(&member, &[]);
-    assert_eq!(http_get(&without_pprof.address(), path).await.0, "404");
+    assert_eq!(http::get(&without_pprof.address, path).status, 404);
     let limits = ["--max-send-bytes", "0", "--max-recv-bytes", "0"];
     let proxy = proxy(&member, &[&limits[..], &["--enable-pprof"]].concat());
-    let (code, text) = http_get(&proxy.address(), path).await;
-    assert_eq!(code, "200");
-    assert!(text.ends_with("--enable-pprof"), "{text}");
-    write(proxy.channel().await, "k", "v").await;
-    assert_eq!(read(proxy.channel().await, range("k", "")).await.len(), 1);
+    let response = http::get(&proxy.address, path);
+    assert_eq!(response.status, 200);
+    assert!(response.text.ends_with("--enable-pprof"), "{response:?}");
+    write(proxy.channel(), "k", "v").await;
+    assert_eq!(read(proxy.channel(), range("k", "")).await.len(), 1);
 }
 
 #[tokio::test]
 async fn leases_locks_and_tokens_pass_through() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &[]);
-    let mut leases = LeaseClient::new(proxy.channel().await);
+    let mut leases = LeaseClient::new(proxy.channel());
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 7 };
     leases.lease_grant(grant).await.unwrap();
     let renewals = [7, 8, 7].map(|id| pb::LeaseKeepAliveRequest { id });
@@ -455,23 +365,22 @@ async fn leases_locks_and_tokens_pass_through() {
         name: "l".into(),
         lease: 7,
     };
-    let locked = LockClient::new(proxy.channel().await).lock(lock).await;
+    let locked = LockClient::new(proxy.channel()).lock(lock).await;
     assert_eq!(locked.unwrap().into_inner().key, "l/7");
-    let mut auth = AuthClient::new(proxy.channel().await);
+    let mut auth = AuthClient::new(proxy.channel());
     let status = auth.auth_status(pb::AuthStatusRequest {}).await;
     assert!(!status.unwrap().into_inner().enabled);
 
     // The cache must not serve one user's response to another caller.
-    write(member.channel().await, "k", "v").await;
-    crate::auth::set_up(&member).await.unwrap();
-    let alice = crate::auth::login(&member, "alice", "ap").await;
-    let alice = alice.unwrap();
+    member.put("k", "v").await;
+    enable_auth(member.channel()).await;
+    let alice = crate::auth::login(&member, "alice").await;
     let stale = || pb::RangeRequest {
         serializable: true,
         ..range("k", "")
     };
-    let mut kv = KvClient::new(proxy.channel().await);
-    let allowed = kv.range(crate::auth::with_token(&alice, stale())).await;
+    let mut kv = KvClient::new(proxy.channel());
+    let allowed = kv.range(with_token(&alice, stale())).await;
     assert_eq!(allowed.unwrap().into_inner().kvs.len(), 1);
     let rejected = kv.range(stale()).await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
@@ -479,41 +388,25 @@ async fn leases_locks_and_tokens_pass_through() {
 
 #[tokio::test]
 async fn tls_works_toward_both_clients_and_members() {
-    let ca = Authority::new();
-    let mut member = client_security::tls_member(&ca, &[]);
-    member.start();
-    let endpoint = format!("https://{}", member.client_address());
-    let (ca_file, certificate, key) = (
-        ca.certificate(),
-        ca.path("server.pem"),
-        ca.path("server.key"),
-    );
+    let ca = CertificateAuthority::new();
+    let member = tls_member(&ca).started();
+    let (ca_file, server) = (ca.ca_file(), ca.identity("server"));
     let flags = [
-        ["--endpoints", &endpoint],
+        ["--endpoints", &member.client_url],
         ["--cacert", &ca_file],
-        ["--cert-file", &certificate],
-        ["--key-file", &key],
+        ["--cert-file", &server.cert_file],
+        ["--key-file", &server.key_file],
     ];
-    let proxy = Proxy::start("grpc-proxy", flags.as_flattened(), READY);
-    let info = TlsInfo {
-        trusted_ca_file: ca_file,
-        ..TlsInfo::default()
-    };
-    let channel = auth_matrix::connect_as(proxy.address(), &info).await;
-    let channel = channel.unwrap();
+    let proxy = Proxy::start("grpc-proxy", flags.as_flattened());
+    let channel = tls_channel(&proxy.address, &ca.trust()).await.unwrap();
     write(channel.clone(), "k", "v").await;
     assert_eq!(read(channel, range("k", "")).await.len(), 1);
-    let mut plain = TcpStream::connect(proxy.address()).await.unwrap();
-    let sent = plain.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;
-    sent.unwrap();
-    let mut response = Vec::new();
-    let _ = plain.read_to_end(&mut response).await;
-    assert!(!response.starts_with(b"HTTP"), "{response:?}");
+    assert_rejects_plaintext(&proxy.address).await;
 }
 
 #[tokio::test]
 async fn registered_proxies_list_each_other() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let addresses = ["10.0.0.1:1", "10.0.0.2:2"];
     let proxies = addresses.map(|address| {
         let flags = ["--resolver-prefix", "_proxies", "--resolver-ttl", "60"];
@@ -521,11 +414,11 @@ async fn registered_proxies_list_each_other() {
             &member,
             &[&flags[..], &["--advertise-client-url", address]].concat(),
         );
-        proxy.wait_for_log("registered session with lease");
+        proxy.process.wait_for_log("registered session with lease");
         proxy
     });
     for proxy in &proxies {
-        let mut cluster = ClusterClient::new(proxy.channel().await);
+        let mut cluster = ClusterClient::new(proxy.channel());
         let listed = cluster.member_list(pb::MemberListRequest::default()).await;
         let members = listed.unwrap().into_inner().members;
         let urls: Vec<_> = members
@@ -538,15 +431,11 @@ async fn registered_proxies_list_each_other() {
 
 #[tokio::test]
 async fn grpc_logging_omits_passwords() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let proxy = proxy(&member, &["--experimental-enable-grpc-logging"]);
-    write(proxy.channel().await, "k", "v").await;
-    let user = pb::AuthUserAddRequest {
-        name: "alice".to_owned(),
-        password: "ap".to_owned(),
-        ..pb::AuthUserAddRequest::default()
-    };
-    let mut auth = AuthClient::new(proxy.channel().await);
+    write(proxy.channel(), "k", "v").await;
+    let user = requests::user_add("alice");
+    let mut auth = AuthClient::new(proxy.channel());
     auth.user_add(user.clone()).await.unwrap();
     let rejected = auth.user_add(user).await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name already exists");
@@ -567,6 +456,6 @@ async fn grpc_logging_omits_passwords() {
             rejected.message()
         ),
     ] {
-        proxy.wait_for_log(&line);
+        proxy.process.wait_for_log(&line);
     }
 }

@@ -1,45 +1,25 @@
 //! Tests of the response header fields added in etcd 3.8, which are omitted for older clients.
 
+use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_testkit::requests::{open_watch, with_metadata};
+use quorate_testkit::{Cluster, Member, requests};
 use tonic::Request;
-
-use crate::cluster::start;
-use crate::support::Member;
 
 /// Marks `request` as sent by a 3.7 client. Such a client would print unknown fields, so it must
 /// not receive them.
 fn from_3_7_client<T>(request: T) -> Request<T> {
-    let mut request = Request::new(request);
-    let version = "3.7".parse().unwrap();
-    request.metadata_mut().insert("client-api-version", version);
-    request
+    with_metadata("client-api-version", "3.7", request)
 }
 
 #[tokio::test]
 async fn every_member_reports_the_leader_id_in_response_headers() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
+    let members = Cluster::temporary(3).started();
     let mut leaders = Vec::new();
-    for member in &members {
-        let (mut kv, mut maintenance) = (member.kv().await, member.maintenance().await);
-        let put = kv.put(pb::PutRequest {
-            key: "key".into(),
-            ..pb::PutRequest::default()
-        });
-        let put = put.await.unwrap().into_inner();
-        let status = maintenance.status(pb::StatusRequest {});
-        let status = status.await.unwrap().into_inner();
-        let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
-            key: "key".into(),
-            ..pb::WatchCreateRequest::default()
-        });
-        let create = pb::WatchRequest {
-            request_union: Some(create),
-        };
-        let mut watch = member.watch().await;
-        let watch = watch.watch(tokio_stream::iter([create]));
-        let mut watch = watch.await.unwrap().into_inner();
+    for member in members.iter() {
+        let put = member.kv().put(requests::put("key", "")).await;
+        let (put, status) = (put.unwrap().into_inner(), member.status().await);
+        let mut watch = open_watch(member.channel(), "key", 0).await;
         let created = watch.message().await.unwrap().unwrap();
         for header in [put.header, status.header, created.header] {
             let leader = header.unwrap().leader_id;
@@ -58,21 +38,12 @@ async fn every_member_reports_the_leader_id_in_response_headers() {
 
 #[tokio::test]
 async fn leader_id_is_omitted_for_3_7_clients() {
-    let member = Member::alone();
-    let put = pb::PutRequest {
-        key: "key".into(),
-        ..pb::PutRequest::default()
-    };
-    let mut kv = member.kv().await;
+    let member = Member::single().started();
+    let put = requests::put("key", "");
+    let mut kv = member.kv();
     let response = kv.put(from_3_7_client(put)).await.unwrap();
-    let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
-        key: "key".into(),
-        ..pb::WatchCreateRequest::default()
-    });
-    let create = pb::WatchRequest {
-        request_union: Some(create),
-    };
-    let mut watch = member.watch().await;
+    let create = requests::watch("key", "", 0);
+    let mut watch = WatchClient::new(member.channel());
     let watch = watch.watch(from_3_7_client(tokio_stream::iter([create])));
     let mut watch = watch.await.unwrap().into_inner();
     let created = watch.message().await.unwrap().unwrap();
@@ -85,10 +56,9 @@ async fn leader_id_is_omitted_for_3_7_clients() {
 
 #[tokio::test]
 async fn maintenance_headers_from_etcd_3_8_are_omitted_for_3_7_clients() {
-    let member = Member::alone();
-    let mut maintenance = member.maintenance().await;
-    let status_header = maintenance.status(pb::StatusRequest {}).await;
-    let status_header = status_header.unwrap().into_inner().header.unwrap();
+    let member = Member::single().started();
+    let mut maintenance = member.maintenance();
+    let status_header = member.status().await.header.unwrap();
 
     let defragment = pb::DefragmentRequest {};
     let response = maintenance.defragment(defragment).await;

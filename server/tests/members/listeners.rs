@@ -3,8 +3,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use crate::http_endpoints::get;
-use crate::support::{Member, Proxy, free_port};
+use quorate_testkit::{Member, free_port, http};
+
+use crate::proxy::Proxy;
 
 fn has_ipv6() -> bool {
     TcpListener::bind("[::1]:0").is_ok()
@@ -26,19 +27,20 @@ fn probe(host: &str, port: u16, path: &str) {
 #[test]
 fn wildcard_listeners_serve_half_closed_probes_of_both_families() {
     let [client, peer, metrics, gateway, proxy, proxy_metrics] = [(); 6].map(|()| free_port());
-    let mut member = Member::cluster(1).remove(0).with(&[
-        &format!("--listen-client-urls=http://0.0.0.0:{client}"),
-        &format!("--listen-peer-urls=http://0.0.0.0:{peer}"),
-        &format!("--listen-metrics-urls=http://[::]:{metrics}"),
-    ]);
-    member.start();
+    let _member = Member::single()
+        .with_args(&[
+            &format!("--listen-client-urls=http://0.0.0.0:{client}"),
+            &format!("--listen-peer-urls=http://0.0.0.0:{peer}"),
+            &format!("--listen-metrics-urls=http://[::]:{metrics}"),
+        ])
+        .started();
     let endpoints = format!("--endpoints=127.0.0.1:{client}");
     let listen = format!("--listen-addr=0.0.0.0:{gateway}");
-    let _gateway = Proxy::start("gateway", &[&endpoints, &listen], "ready to proxy");
+    let _gateway = Proxy::start("gateway", &[&endpoints, &listen]);
     let listen = format!("--listen-addr=:{proxy}");
     let listen_metrics = format!("--metrics-addr=http://0.0.0.0:{proxy_metrics}");
     let flags = [endpoints.as_str(), &listen, &listen_metrics];
-    let _proxy = Proxy::start("grpc-proxy", &flags, "started gRPC proxy");
+    let _proxy = Proxy::start("grpc-proxy", &flags);
     for host in ["127.0.0.1"].into_iter().chain(has_ipv6().then_some("::1")) {
         for port in [client, metrics, gateway, proxy, proxy_metrics] {
             probe(host, port, "/health");
@@ -56,12 +58,8 @@ fn an_ipv4_wildcard_can_share_its_port_with_an_ipv6_address() {
     }
     let port = free_port();
     let urls = format!("--listen-client-urls=http://0.0.0.0:{port},http://[::1]:{port}");
-    let mut member = Member::cluster(1).remove(0).with(&[&urls]);
-    member.start();
+    let _member = Member::single().with_args(&[&urls]).started();
     for host in ["127.0.0.1", "[::1]"] {
-        assert_eq!(
-            get(&format!("{host}:{port}"), "/livez").0,
-            "HTTP/1.1 200 OK"
-        );
+        assert_eq!(http::get(&format!("{host}:{port}"), "/livez").status, 200);
     }
 }

@@ -4,11 +4,10 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
-use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests::{authenticate, enable_auth};
+use quorate_testkit::{Member, READY, quorate_with_shell_setup};
 
-use crate::http_endpoints::get;
-use crate::support::{Member, quorate_after};
+use crate::metrics::Metrics;
 
 /// Returns all files in `directory` except `current`.
 fn rotated_files(directory: &Path, current: &Path) -> Vec<PathBuf> {
@@ -32,13 +31,14 @@ fn full_log_file_is_rotated_without_losing_lines() {
     // lines.
     let before = format!("{}\n", "x".repeat(MEGABYTE - 2001));
     std::fs::write(&current, &before).unwrap();
-    let mut member = Member::cluster(1).remove(0).with(&[
-        "--enable-log-rotation",
-        &format!("--log-outputs=stderr,{}", current.display()),
-        r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 3}"#,
-    ]);
-    member.start();
-    assert!(member.terminate().success());
+    let mut member = Member::single()
+        .with_args(&[
+            "--enable-log-rotation",
+            &format!("--log-outputs=stderr,{}", current.display()),
+            r#"--log-rotation-config-json={"maxsize": 1, "maxbackups": 3}"#,
+        ])
+        .started();
+    member.terminate();
 
     let rotated = rotated_files(directory.path(), &current);
     assert_eq!(rotated.len(), 1, "{rotated:?}");
@@ -58,18 +58,9 @@ fn full_log_file_is_rotated_without_losing_lines() {
             line["msg"].as_str().unwrap().to_owned()
         })
         .collect();
-    assert_eq!(
-        (messages.first(), messages.last()),
-        (
-            Some(&"Running: ".to_owned()),
-            Some(&"closed etcd server".to_owned())
-        )
-    );
-    assert!(
-        messages
-            .iter()
-            .any(|message| message == "ready to serve client requests")
-    );
+    assert_eq!(messages.first().unwrap(), "Running: ");
+    assert_eq!(messages.last().unwrap(), "closed etcd server");
+    assert!(messages.iter().any(|message| message == READY));
 }
 
 #[test]
@@ -78,16 +69,18 @@ fn console_format_and_log_level_apply_to_every_output() {
     let (one, two) = (directory.path().join("one"), directory.path().join("two"));
     let outputs = format!("--log-outputs=stderr,{},{}", one.display(), two.display());
     let level = ["--log-format=console", "--log-level=debug", "--logger=zap"];
-    let mut member = Member::cluster(1).remove(0).with(&level).with(&[&outputs]);
-    member.start();
-    assert!(member.terminate().success());
+    let mut member = Member::single()
+        .with_args(&level)
+        .with_args(&[&outputs])
+        .started();
+    member.terminate();
     // A background thread may log while the process exits, and such a line can miss an output.
-    let (lines, rotated_files) = (text(&one), text(&two));
+    let (lines, other_lines) = (text(&one), text(&two));
     assert!(
-        lines.starts_with(&rotated_files) || rotated_files.starts_with(&lines),
-        "{lines}\n{rotated_files}"
+        lines.starts_with(&other_lines) || other_lines.starts_with(&lines),
+        "{lines}\n{other_lines}"
     );
-    assert!(rotated_files.contains("\tready to serve client requests\n"));
+    assert!(other_lines.contains("\tready to serve client requests\n"));
     let ready = lines
         .lines()
         .find(|line| line.ends_with("\tready to serve client requests"))
@@ -97,47 +90,22 @@ fn console_format_and_log_level_apply_to_every_output() {
 
 fn make_fifo(directory: &Path) -> String {
     let path = directory.join("fifo").display().to_string();
-    assert!(
-        Command::new("mkfifo")
-            .arg(&path)
-            .status()
-            .unwrap()
-            .success()
-    );
+    let status = Command::new("mkfifo").arg(&path).status();
+    assert!(status.unwrap().success());
     path
 }
 
 /// Makes the member log more than a pipe and its log queue can buffer, and checks that lines were
 /// dropped.
 async fn overflow_log(member: &Member) {
-    let mut auth = AuthClient::new(member.channel().await);
-    let root = || "root".to_owned();
-    let user = pb::AuthUserAddRequest {
-        name: root(),
-        password: root(),
-        ..Default::default()
-    };
-    auth.user_add(user).await.unwrap();
-    let grant = pb::AuthUserGrantRoleRequest {
-        user: root(),
-        role: root(),
-    };
-    auth.user_grant_role(grant).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    enable_auth(member.channel()).await;
+    let mut auth = member.auth();
     // Each failed login logs the user name, so a long name produces a long line.
-    let name = "x".repeat(100_000);
-    let login = pb::AuthenticateRequest {
-        name,
-        password: String::new(),
-    };
+    let login = authenticate(&"x".repeat(100_000), "");
     for _ in 0..40 {
         auth.authenticate(login.clone()).await.unwrap_err();
     }
-    let (_, metrics) = get(&member.client_address(), "/metrics");
-    let dropped = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix("quorate_log_dropped_lines_total "));
-    assert_ne!(dropped.unwrap(), "0");
+    assert!(Metrics::of(member).value("quorate_log_dropped_lines_total") > 0.0);
 }
 
 #[tokio::test]
@@ -145,11 +113,12 @@ async fn a_stalled_stderr_blocks_neither_requests_nor_other_outputs_nor_shutdown
     let directory = tempfile::tempdir().unwrap();
     // Redirect stdout to the test, and stderr to a FIFO that is never read.
     let setup = format!("exec 1>&2 2<>{}", make_fifo(directory.path()));
-    let member = Member::cluster(1).remove(0).after_shell(&setup);
-    let mut member = member.with(&["--log-outputs=stderr,/dev/stdout"]);
-    member.start();
+    let member = Member::single().with_shell_setup(&setup);
+    let mut member = member
+        .with_args(&["--log-outputs=stderr,/dev/stdout"])
+        .started();
     overflow_log(&member).await;
-    assert!(member.terminate().success());
+    member.terminate();
 }
 
 #[tokio::test]
@@ -157,8 +126,7 @@ async fn late_fifo_reader_receives_a_dropped_lines_notice() {
     let directory = tempfile::tempdir().unwrap();
     let fifo = make_fifo(directory.path());
     let outputs = format!("--log-outputs=stderr,file://{fifo}");
-    let mut member = Member::cluster(1).remove(0).with(&[&outputs]);
-    member.start();
+    let member = Member::single().with_args(&[&outputs]).started();
     overflow_log(&member).await;
     let mut lines = BufReader::new(std::fs::File::open(&fifo).unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("dropped-lines")));
@@ -179,7 +147,8 @@ fn a_fatal_error_exits_with_1_if_stderr_is_stalled_closed_or_full() {
             &["--name=a", "--initial-cluster=?"][..],
             &["gateway", "start", "--listen-addr=?"],
         ];
-        let children = commands.map(|arguments| quorate_after(&setup).args(arguments).spawn());
+        let children =
+            commands.map(|arguments| quorate_with_shell_setup(&setup).args(arguments).spawn());
         for child in children {
             assert_eq!(child.unwrap().wait().unwrap().code(), Some(1), "{setup}");
         }

@@ -2,12 +2,9 @@
 //! through gRPC and signals.
 
 mod auth;
-mod auth_matrix;
 mod auth_table;
-mod authority;
 mod client_metrics;
 mod client_security;
-mod cluster;
 mod concurrency;
 mod corruption;
 mod deadlines;
@@ -24,19 +21,17 @@ mod hash;
 mod headers;
 mod http_endpoints;
 mod listeners;
-mod log_entries;
 mod logs;
 mod membership_changes;
 mod memory_limit;
+mod metrics;
 mod monitoring;
-mod name_server;
 mod one_member;
 mod operating_system;
 mod peer_identity;
 mod peer_security;
-mod ports;
-mod process;
 mod profiles;
+mod proxy;
 mod quota;
 mod raft_entries;
 mod slow_readers;
@@ -45,8 +40,14 @@ mod sockets;
 mod srv;
 mod stalls;
 mod startup;
-mod support;
 mod three_members;
 mod tls_ports;
 mod traces;
 mod websockets;
+
+/// Asserts that a call failed with the given status code and message.
+#[track_caller]
+fn assert_rejected<T>(result: Result<T, tonic::Status>, expected: (tonic::Code, &str)) {
+    let status = result.map(drop).unwrap_err();
+    assert_eq!((status.code(), status.message()), expected);
+}

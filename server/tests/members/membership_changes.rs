@@ -1,91 +1,74 @@
 //! Tests of runtime membership changes: adding, promoting and removing members.
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
-use tonic::Code;
-
-use crate::cluster::{UNHEALTHY, add, has, start, until_taken};
-use crate::support::Member;
-
-const NOT_READY: &str =
-    "etcdserver: can only promote a learner member which is in sync with leader";
+use quorate_testkit::{Cluster, Member, assert_contains, retry, wait_until};
+use tonic::{Code, Status};
 
 async fn promote(member: &Member, id: u64) {
-    until_taken(NOT_READY, async || {
+    retry::until_accepted(retry::NOT_IN_SYNC, async || {
         let request = pb::MemberPromoteRequest { id };
-        member.membership().await.member_promote(request).await
+        member.membership().member_promote(request).await
     })
     .await;
 }
 
 async fn remove(member: &Member, id: u64) {
-    until_taken(UNHEALTHY, async || {
+    retry::until_accepted(retry::UNHEALTHY, async || {
         let request = pb::MemberRemoveRequest { id };
-        member.membership().await.member_remove(request).await
+        member.membership().member_remove(request).await
     })
     .await;
 }
 
+/// Writes `key`. Retries, because the cluster is briefly unavailable after it loses its leader.
 pub(crate) async fn put(member: &Member, key: &str) {
-    let put = pb::PutRequest {
-        key: Bytes::from(key.to_owned()),
-        ..Default::default()
-    };
-    // Retry, because the cluster is briefly unavailable after its leader is removed.
-    while let Err(error) = member.kv().await.put(put.clone()).await {
-        assert_eq!(error.code(), Code::Unavailable, "{error:?}");
-    }
+    let check = |error: &Status| assert_eq!(error.code(), Code::Unavailable, "{error:?}");
+    let is_written = async || member.try_put(key, "").await.inspect_err(check).is_ok();
+    wait_until("the cluster accepts a write", is_written).await;
 }
 
 /// Returns the IDs of all members, using a linearizable read.
 pub(crate) async fn member_ids(queried: &Member) -> Vec<u64> {
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = queried.membership().await.member_list(request).await;
-    let list = list.unwrap().into_inner().members;
+    let list = queried.member_list().await;
     list.iter().map(|member| member.id).collect()
 }
 
 #[tokio::test]
 async fn cluster_grows_to_three_members_and_shrinks_to_one() {
-    let mut members = vec![Member::alone()];
+    let mut members = vec![Member::single().started()];
     put(&members[0], "alone").await;
 
-    let mut learner = Member::joining(&members, 1);
-    let second = add(&members[0], &learner, true).await;
+    let mut learner = Member::temporary(1).joining(&members);
+    let second = members[0].add_member(&learner, true).await;
     learner.start();
     promote(&members[0], second).await;
     members.push(learner);
 
-    let mut voter = Member::joining(&members, 2);
-    let third = add(&members[1], &voter, false).await;
+    let mut voter = Member::temporary(2).joining(&members);
+    let third = members[1].add_member(&voter, false).await;
     voter.start();
     members.push(voter);
     for (number, member) in members.iter().enumerate() {
         put(member, &format!("three-{number}")).await;
     }
-    for member in &members {
-        assert!(has(member, "alone", false).await && has(member, "three-2", false).await);
+    for member in members.iter() {
+        assert!(member.has_key("alone").await && member.has_key("three-2").await);
     }
 
     let request = pb::MemberRemoveRequest { id: 77 };
-    let unknown = members[0].membership().await.member_remove(request).await;
+    let unknown = members[0].membership().member_remove(request).await;
     assert_eq!(
         unknown.unwrap_err().message(),
         "etcdserver: member not found"
     );
 
-    let status = members[0].maintenance().await;
-    let first = { status }.status(pb::StatusRequest {}).await;
-    let first = first.unwrap().into_inner().header.unwrap().member_id;
+    let first = members[0].id().await;
     for id in [first, second] {
         let survivor = members.last().unwrap();
         remove(survivor, id).await;
         let (status, log) = members[0].wait_exit();
         assert!(status.success(), "{log}");
-        assert!(
-            log.contains("the member has been permanently removed"),
-            "{log}"
-        );
+        assert_contains(&log, "the member has been permanently removed");
         members.remove(0);
         put(members.last().unwrap(), &format!("without-{id}")).await;
     }
@@ -94,42 +77,27 @@ async fn cluster_grows_to_three_members_and_shrinks_to_one() {
 
 #[tokio::test]
 async fn member_cannot_join_unless_added_with_its_peer_url() {
-    let running = [Member::alone()];
-    let mut outsider = Member::joining(&running, 1);
-    outsider.launch();
-    let (status, log) = outsider.wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("member count is unequal"), "{log}");
+    let running = [Member::single().started()];
+    let mut outsider = Member::temporary(1).joining(&running);
+    outsider.assert_start_fails("member count is unequal");
 
-    let added = Member::joining(&running, 1);
-    add(&running[0], &added, true).await;
-    let mut wrong_url = Member::joining(&running, 1);
-    wrong_url.launch();
-    let (status, log) = wrong_url.wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert!(
-        log.contains("unmatched member while checking PeerURLs"),
-        "{log}"
-    );
+    let added = Member::temporary(1).joining(&running);
+    running[0].add_member(&added, true).await;
+    let mut wrong_url = Member::temporary(1).joining(&running);
+    wrong_url.assert_start_fails("unmatched member while checking PeerURLs");
 }
 
 #[tokio::test]
 async fn leader_acknowledges_its_own_removal() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
+    let mut members = Cluster::temporary(3).started();
     while members.len() > 1 {
         // Retry, because the cluster counts as unhealthy until its peer connections are five
         // seconds old.
-        let leader_index = until_taken(UNHEALTHY, async || {
-            let mut client = members[0].maintenance().await;
-            let leader = client
-                .status(pb::StatusRequest {})
-                .await?
-                .into_inner()
-                .leader;
+        let leader_index = retry::until_accepted(retry::UNHEALTHY, async || {
+            let leader = members[0].status().await.leader;
             let leader_index = position(&members, leader).await;
             let request = pb::MemberRemoveRequest { id: leader };
-            let mut client = members[leader_index].membership().await;
+            let mut client = members[leader_index].membership();
             client.member_remove(request).await.map(|_| leader_index)
         });
         let leader_index = leader_index.await;
@@ -142,10 +110,7 @@ async fn leader_acknowledges_its_own_removal() {
 
 async fn position(members: &[Member], id: u64) -> usize {
     for (position, member) in members.iter().enumerate() {
-        let mut client = member.maintenance().await;
-        let status = client.status(pb::StatusRequest {}).await;
-        let header = status.unwrap().into_inner().header;
-        if header.unwrap().member_id == id {
+        if member.id().await == id {
             return position;
         }
     }
@@ -155,15 +120,14 @@ async fn position(members: &[Member], id: u64) -> usize {
 #[tokio::test]
 async fn learner_is_promoted_automatically_when_configured() {
     let policy = ["--promote-learners-after", "500ms"];
-    let mut first = Member::cluster(1).remove(0).with(&policy);
-    first.start();
-    let mut learner = Member::joining(std::slice::from_ref(&first), 1);
-    let id = add(&first, &learner, true).await;
+    let first = Member::single().with_args(&policy).started();
+    let mut learner = Member::temporary(1).joining(std::slice::from_ref(&first));
+    let id = first.add_member(&learner, true).await;
     learner.start();
     first.wait_for_log(&format!("the leader decided to promote learner {id:x}"));
     first.wait_for_log("the learner has been in sync for ");
-    let mut client = learner.maintenance().await;
-    while { client.status(pb::StatusRequest {}).await }.is_ok_and(|it| it.get_ref().is_learner) {}
+    let is_voter = async || !learner.status().await.is_learner;
+    wait_until("the learner is a voter", is_voter).await;
     // The promoted learner is a voter, so this write needs both members.
     put(&learner, "two").await;
     assert_eq!(member_ids(&first).await.len(), 2);

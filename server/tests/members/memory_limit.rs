@@ -4,43 +4,27 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt as _;
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_testkit::requests::physical_compaction;
+use quorate_testkit::{Cluster, Member, requests, retry};
 
-use crate::cluster::{has, start, until_taken};
-use crate::support::Member;
-
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+use crate::quota::NO_SPACE;
 
 /// A memory limit that leaves about 50 MB for data. Most of the rest goes to thread stacks.
 const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
-fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
-    let operation = |request| pb::RequestOp {
-        request: Some(request),
-    };
-    pb::TxnRequest {
-        success: requests.map(operation).collect(),
-        ..Default::default()
-    }
-}
-
 /// Builds a put whose value is just below the size threshold for compression.
-fn put(key: String) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: Bytes::from_static(&[b'v'; 900]),
-        ..Default::default()
-    }
+fn put(key: &str) -> pb::PutRequest {
+    requests::put(key, [b'v'; 900])
 }
 
 /// Writes until a write is rejected.
 async fn fill(member: &Member) {
-    let mut kv = member.kv().await;
+    let mut kv = member.kv();
     for batch in 0..4000 {
-        let puts = (0..128).map(|number| Request::RequestPut(put(format!("k{batch}/{number}"))));
-        if let Err(error) = kv.txn(txn(puts)).await {
+        let puts = (0..128).map(|number| Request::RequestPut(put(&format!("k{batch}/{number}"))));
+        if let Err(error) = kv.txn(requests::txn(puts)).await {
             assert_eq!(error.message(), NO_SPACE);
             assert_eq!(error.code(), tonic::Code::ResourceExhausted);
             return;
@@ -51,63 +35,50 @@ async fn fill(member: &Member) {
 
 /// Deletes everything, compacts, and waits until a write succeeds.
 async fn free_and_write(member: &Member) {
-    let mut kv = member.kv().await;
-    let delete = Request::RequestDeleteRange(pb::DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    });
-    let deleted = kv.txn(txn([delete].into_iter())).await.unwrap();
-    let compaction = pb::CompactionRequest {
-        revision: deleted.into_inner().header.unwrap().revision,
-        physical: true,
-    };
-    kv.compact(compaction).await.unwrap();
-    until_taken(NO_SPACE, async || kv.clone().put(put("after".into())).await).await;
+    let mut kv = member.kv();
+    let delete = Request::RequestDeleteRange(requests::delete("k", "l"));
+    let deleted = kv.txn(requests::txn([delete])).await.unwrap();
+    let revision = deleted.into_inner().header.unwrap().revision;
+    kv.compact(physical_compaction(revision)).await.unwrap();
+    retry::until_accepted(NO_SPACE, async || kv.clone().put(put("after")).await).await;
 }
 
 #[tokio::test]
 async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() {
-    let mut member = Member::cluster(1).remove(0).after_shell(MEMORY_LIMIT);
-    member.start();
+    let member = Member::single().with_shell_setup(MEMORY_LIMIT).started();
     member.wait_for_log("the quota may not fit in the memory limit");
-    let mut leases = member.lease().await;
-    leases
-        .lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 })
-        .await
-        .unwrap();
+    member.grant_lease(7).await;
     fill(&member).await;
     member.wait_for_log("memory is near its limit");
-    assert!(has(&member, "k0/0", false).await);
-    let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await;
-    revoked.unwrap();
+    assert!(member.has_key("k0/0").await);
+    let revoke = pb::LeaseRevokeRequest { id: 7 };
+    member.lease().lease_revoke(revoke).await.unwrap();
     free_and_write(&member).await;
 }
 
 #[tokio::test]
 async fn a_limited_member_stops_writes_through_others_and_clears_its_alarm_after_a_restart() {
-    let mut members = Member::cluster(2);
-    let limited = members.remove(1).after_shell(MEMORY_LIMIT);
+    let mut members = Cluster::temporary(2);
+    let limited = members.remove(1).with_shell_setup(MEMORY_LIMIT);
     members.push(limited);
-    start(&mut members);
+    members.start();
     fill(&members[0]).await;
     members[1].kill();
     members[1].start();
-    assert!(has(&members[1], "k0/0", false).await);
+    assert!(members[1].has_key("k0/0").await);
     free_and_write(&members[0]).await;
 }
 
 #[test]
 fn a_member_starts_under_a_limit_just_above_the_default_arena_size() {
     for limit in ["ulimit -d 1100000", "ulimit -v 1200000"] {
-        Member::cluster(1).remove(0).after_shell(limit).start();
+        Member::single().with_shell_setup(limit).start();
     }
 }
 
 #[test]
 fn a_failed_allocation_is_logged() {
-    let mut member = Member::cluster(1).remove(0).after_shell(MEMORY_LIMIT);
-    member.start();
+    let mut member = Member::single().with_shell_setup(MEMORY_LIMIT).started();
     // Incomplete request bodies are buffered, and together these exceed the limit.
     let mut request = b"POST /v3/kv/put HTTP/1.1\r\ncontent-length: 8000000\r\n\r\n".to_vec();
     request.resize(7_000_000, b' ');

@@ -2,20 +2,19 @@
 
 use std::process::Command;
 
-use crate::cluster::{has, start};
+use quorate_testkit::{Cluster, Member};
+
 use crate::membership_changes::put;
-use crate::support::Member;
 
 #[tokio::test]
 async fn peers_detect_two_processes_with_the_same_member_id() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
+    let mut members = Cluster::temporary(3).started();
     put(&members[0], "before").await;
-    assert!(members[2].terminate().success());
-    let mut duplicate = Member::cluster(1).remove(0);
+    members[2].terminate();
+    let mut duplicate = Member::single();
     let copied = Command::new("cp")
         .arg("-r")
-        .args([members[2].data_dir(), duplicate.data_dir()])
+        .args([&members[2].data_dir, &duplicate.data_dir])
         .status();
     assert!(copied.unwrap().success());
     members[2].start();
@@ -32,25 +31,22 @@ async fn peers_detect_two_processes_with_the_same_member_id() {
     duplicate.kill();
     put(&members[0], "after").await;
     for key in ["before", "between", "after"] {
-        assert!(has(&members[2], key, false).await, "{key}");
+        assert!(members[2].has_key(key).await, "{key}");
     }
 }
 
 #[test]
 fn initial_members_with_different_tokens_reject_each_other() {
-    let tokens = ["--initial-cluster-token=a", "--initial-cluster-token=b"];
-    let members = Member::cluster(2).into_iter().zip(tokens);
-    let mut members: Vec<_> = members
-        .map(|(member, token)| member.with(&[token]))
-        .collect();
-    for member in &mut members {
-        member.launch();
-    }
-    for member in &members {
+    let mut members = Cluster::temporary(2).map(|member| {
+        let token = member.name.clone();
+        member.with_flag("--initial-cluster-token", token)
+    });
+    members.launch();
+    for member in members.iter() {
         member.wait_for_log("cluster ID mismatch");
     }
-    for member in &mut members {
+    for member in members.iter_mut() {
         assert!(!member.has_logged("ready to serve client requests"));
-        assert!(member.terminate().success());
+        member.terminate();
     }
 }

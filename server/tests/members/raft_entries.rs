@@ -2,24 +2,18 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::{encode_entry, read};
+use quorate_proto::{etcdserverpb as pb, read};
+use quorate_server::disk::MmapDisk;
+use quorate_testkit::{Member, requests, wal};
 use tonic::{Code, Status};
 
-use crate::cluster::has;
-use crate::log_entries::{append, of_put, put};
-use crate::support::Member;
+use crate::assert_rejected;
 
 /// Builds a transaction that holds a put inside `depth` nested transactions.
 fn nested_txn(key: &str, depth: usize) -> pb::TxnRequest {
-    let txn = |request| pb::TxnRequest {
-        success: vec![pb::RequestOp {
-            request: Some(request),
-        }],
-        ..pb::TxnRequest::default()
-    };
-    let innermost = txn(Request::RequestPut(put(key)));
+    let txn = |request| requests::txn([request]);
+    let innermost = txn(Request::RequestPut(requests::put(key, "v")));
     (0..depth).fold(innermost, |inner, _| txn(Request::RequestTxn(inner)))
 }
 
@@ -30,7 +24,7 @@ fn deep_entry(key: &str, depth: usize) -> Bytes {
     // `InternalRaftRequest.txn`.
     let (request_txn_field, success_field, txn_field) = (4, 2, 6);
     let request_put_field = 2;
-    let mut reversed = put(key).encode_to_vec();
+    let mut reversed = requests::put(key, "v").encode_to_vec();
     reversed.reverse();
     let mut wrap = |number: u8| {
         let mut length = Vec::new();
@@ -49,58 +43,49 @@ fn deep_entry(key: &str, depth: usize) -> Bytes {
     reversed.into()
 }
 
-async fn send_txn(member: &Member, txn: pb::TxnRequest) -> Result<(), Status> {
-    member.kv().await.txn(txn).await.map(drop)
+async fn send_nested(member: &Member, key: &str, depth: usize) -> Result<(), Status> {
+    member.kv().txn(nested_txn(key, depth)).await.map(drop)
 }
 
 #[tokio::test]
 async fn nested_transaction_is_applied_or_rejected_without_crashing_the_member() {
-    let too_many = "etcdserver: too many operations in txn request";
-    let mut member = Member::alone();
+    let message = "etcdserver: too many operations in txn request";
+    let too_many = (Code::InvalidArgument, message);
+    let mut member = Member::single().started();
     for depth in [0, 48, 49, 127] {
-        send_txn(&member, nested_txn(&depth.to_string(), depth))
+        send_nested(&member, &depth.to_string(), depth)
             .await
             .unwrap();
     }
     for depth in [128, 253, 254, 255, 1_000] {
-        let rejected = send_txn(&member, nested_txn("deeper", depth))
-            .await
-            .unwrap_err();
-        assert_eq!(
-            (rejected.code(), rejected.message()),
-            (Code::InvalidArgument, too_many)
-        );
+        assert_rejected(send_nested(&member, "deeper", depth).await, too_many);
     }
-    assert!(member.terminate().success());
-    let mut member = member.with(&["--max-txn-ops", "10000"]);
-    member.start();
-    send_txn(&member, nested_txn("254", 254)).await.unwrap();
-    let rejected = send_txn(&member, nested_txn("deeper", 255))
-        .await
-        .unwrap_err();
-    assert_eq!(
-        (rejected.code(), rejected.message()),
-        (Code::InvalidArgument, too_many)
-    );
+    member.terminate();
+    let mut member = member.with_args(&["--max-txn-ops", "10000"]).started();
+    send_nested(&member, "254", 254).await.unwrap();
+    assert_rejected(send_nested(&member, "deeper", 255).await, too_many);
     member.kill();
     member.start();
     for key in ["0", "48", "49", "127", "254"] {
-        assert!(has(&member, key, false).await, "{key}");
+        assert!(member.has_key(key).await, "{key}");
     }
-    assert!(!has(&member, "deeper", false).await);
+    assert!(!member.has_key("deeper").await);
 }
 
 #[tokio::test]
 async fn entries_that_etcd_accepts_are_applied() {
-    let mut member = Member::alone();
+    let mut member = Member::single().started();
     member.kill();
-    let stray = [&encode_entry(of_put("stray"))[..], b"\x20\x01"].concat();
+    let stray = [&wal::put_payload("stray")[..], b"\x20\x01"].concat();
     let deepest = (read::LEVELS_MAX_OF_GO as usize - 4) / 2;
     let deep = deep_entry("deep", deepest);
-    append(&member, &[stray.into(), deep]);
+    wal::append(
+        MmapDisk::open(&member.data_dir).unwrap(),
+        &[stray.into(), deep],
+    );
     member.start();
     // The `stray` entry has the `put` field twice: first with the correct wire type, then with a
     // wrong one. Like Go's decoder, the member must skip the second.
-    assert!(has(&member, "stray", false).await);
-    assert!(has(&member, "deep", false).await);
+    assert!(member.has_key("stray").await);
+    assert!(member.has_key("deep").await);
 }

@@ -1,54 +1,37 @@
 //! Tests that a client that stops reading does not keep deleted files on disk.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::{Member, wait_until};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tonic::body::Body;
 use tower::Service as _;
 
-use crate::support::Member;
-
 /// Number of values to write: enough to fill a WAL segment, but not to trigger a checkpoint.
 const VALUES: u8 = 66;
 const VALUE_BYTES: usize = 1_000_000;
 
-/// Timeout that only ends a test that would otherwise hang.
-const TIMEOUT: Duration = Duration::from_secs(120);
-
 async fn put(member: &Member, key: u8, value: Vec<u8>) {
-    let put = pb::PutRequest {
-        key: vec![key].into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    member.kv().await.put(put).await.unwrap();
+    member.put(&char::from(key).to_string(), value).await;
 }
 
 async fn checkpoint(member: &Member) {
     put(member, VALUES, Vec::new()).await;
-    let mut maintenance = member.maintenance().await;
-    maintenance
-        .defragment(pb::DefragmentRequest {})
-        .await
-        .unwrap();
+    member.defragment().await;
 }
 
-async fn wait_for_maps(member: &Member, failure_message: &str, condition: impl Fn(&str) -> bool) {
-    let path = format!("/proc/{}/maps", member.process_id());
-    let mut polls = tokio::time::interval(Duration::from_millis(20));
-    let wait = async {
-        while !condition(&std::fs::read_to_string(&path).unwrap()) {
-            polls.tick().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait)
-        .await
-        .expect(failure_message);
+/// Waits until `condition` holds for the member's `/proc/PID/maps`.
+pub(crate) async fn wait_for_maps(
+    member: &Member,
+    description: &str,
+    condition: impl Fn(&str) -> bool,
+) {
+    let path = format!("/proc/{}/maps", member.process_id().unwrap());
+    let maps = || std::fs::read_to_string(&path).unwrap();
+    wait_until(description, async || condition(&maps())).await;
 }
 
 /// Requests all values, and returns the response body unread.
@@ -63,7 +46,7 @@ async fn begin_list(member: &Member) -> Body {
     let request = http::Request::post("/etcdserverpb.KV/Range")
         .header("content-type", "application/grpc")
         .body(Body::new(Full::new(Bytes::from(frame))));
-    let mut channel = member.channel().await;
+    let mut channel = member.channel();
     let ready = std::future::poll_fn(|context| channel.poll_ready(context));
     ready.await.unwrap();
     channel.call(request.unwrap()).await.unwrap().into_body()
@@ -77,8 +60,7 @@ async fn a_stalled_list_releases_deleted_files_and_still_gets_every_value() {
         "--wal-dir",
         wal.path().to_str().unwrap(),
     ];
-    let mut member = Member::cluster(1).remove(0).with(&flags);
-    member.start();
+    let member = Member::single().with_args(&flags).started();
     let mut noise = vec![0_u8; VALUE_BYTES];
     SmallRng::seed_from_u64(1).fill(&mut noise[..]);
     let value_of = |key: u8| [&[key], &noise[..]].concat();
@@ -86,15 +68,15 @@ async fn a_stalled_list_releases_deleted_files_and_still_gets_every_value() {
         put(&member, key, value_of(key)).await;
     }
     let is_segment_mapped = |maps: &str| maps.contains(".wal");
-    wait_for_maps(&member, "--wal-dir backs no value", is_segment_mapped).await;
+    wait_for_maps(&member, "--wal-dir backs values", is_segment_mapped).await;
     checkpoint(&member).await;
     let is_moved = |maps: &str| maps.contains("/snap/db") && !is_segment_mapped(maps);
-    wait_for_maps(&member, "values stay in the WAL", is_moved).await;
+    wait_for_maps(&member, "values leave the WAL", is_moved).await;
 
     let list = begin_list(&member).await;
     checkpoint(&member).await;
     let is_released = |maps: &str| !maps.contains("/snap/db (deleted)");
-    wait_for_maps(&member, "the old checkpoint stays mapped", is_released).await;
+    wait_for_maps(&member, "the old checkpoint is unmapped", is_released).await;
 
     let frame = list.collect().await.unwrap().to_bytes();
     let response = pb::RangeResponse::decode(frame.slice(5..)).unwrap();

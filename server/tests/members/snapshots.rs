@@ -1,11 +1,9 @@
 //! Tests of snapshot transfer, both to a follower that needs purged WAL entries and to a backup
 //! client.
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
-
-use crate::cluster::{has, leader, start};
-use crate::support::Member;
+use quorate_testkit::requests::physical_compaction;
+use quorate_testkit::{Cluster, Member, READY, requests};
 
 /// Number of puts: enough to fill more than two WAL segments, so that the oldest are purged.
 const PUTS: usize = 100;
@@ -13,19 +11,14 @@ const VALUE_BYTES: usize = 1_400_000;
 
 #[tokio::test]
 async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
-    let leader = leader(&members).await;
+    let mut members = Cluster::temporary(3).started();
+    let leader = members.leader().await;
     let follower = (leader + 1) % 3;
     members[follower].kill();
-    let mut kv = members[leader].kv().await;
-    let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
+    let mut kv = members[leader].kv();
+    let value = vec![b'v'; VALUE_BYTES];
     for number in 0..PUTS {
-        let put = pb::PutRequest {
-            key: Bytes::from(format!("key{number}")),
-            value: value.clone(),
-            ..Default::default()
-        };
+        let put = requests::put(&format!("key{number}"), &value);
         kv.put(put).await.unwrap();
     }
     members[leader].wait_for_log("purged WAL files");
@@ -35,22 +28,20 @@ async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() 
     members[follower].kill();
     members[follower].launch();
     members[follower].wait_for_log("installed a snapshot");
-    members[follower].wait_ready();
+    members[follower].wait_for_log(READY);
     let last = format!("key{}", PUTS - 1);
-    assert!(has(&members[follower], &last, false).await);
+    assert!(members[follower].has_key(&last).await);
 
     // The installed snapshot survives another crash, and no temporary files remain.
     members[follower].kill();
     members[follower].start();
-    assert!(has(&members[follower], &last, false).await);
+    assert!(members[follower].has_key(&last).await);
     let mut hashes = Vec::new();
-    for member in &members {
-        let request = pb::HashKvRequest { revision: 0 };
-        let response = member.maintenance().await.hash_kv(request).await;
-        hashes.push(response.unwrap().into_inner().hash);
+    for member in members.iter() {
+        hashes.push(member.hash_kv(0).await);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
-    let directory = members[follower].data_dir().join("member/snap");
+    let directory = members[follower].data_dir.join("member/snap");
     let names = std::fs::read_dir(directory).unwrap();
     let names: Vec<_> = names
         .map(|entry| entry.unwrap().file_name().into_string())
@@ -62,17 +53,13 @@ async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() 
 
 #[tokio::test]
 async fn abandoned_snapshot_stream_releases_its_resources() {
-    let member = Member::alone();
-    let mut kv = member.kv().await;
+    let member = Member::single().started();
+    let mut kv = member.kv();
     for number in 0..24 {
-        let put = pb::PutRequest {
-            key: format!("key{number}").into(),
-            value: vec![number; 1 << 20].into(),
-            ..pb::PutRequest::default()
-        };
+        let put = requests::put(&format!("key{number}"), vec![number; 1 << 20]);
         kv.put(put).await.unwrap();
     }
-    let mut maintenance = member.maintenance().await;
+    let mut maintenance = member.maintenance();
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.unwrap().into_inner();
     let first = stream.message().await.unwrap().unwrap();
@@ -82,11 +69,7 @@ async fn abandoned_snapshot_stream_releases_its_resources() {
     );
     drop(stream);
     // A physical compaction would block if the abandoned snapshot still pinned its rows.
-    let compact = pb::CompactionRequest {
-        revision: 20,
-        physical: true,
-    };
-    kv.compact(compact).await.unwrap();
+    kv.compact(physical_compaction(20)).await.unwrap();
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.unwrap().into_inner();
     let mut bytes = 0;
@@ -94,7 +77,7 @@ async fn abandoned_snapshot_stream_releases_its_resources() {
         bytes += message.blob.len();
     }
     assert!(bytes > 24 << 20);
-    let entries = std::fs::read_dir(member.data_dir().join("member/snap"));
+    let entries = std::fs::read_dir(member.data_dir.join("member/snap"));
     let mut names = entries.unwrap().map(|entry| entry.unwrap().file_name());
     assert!(!names.any(|name| name.to_string_lossy().contains("db.tmp")));
 }

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use quorate_net::client::{Client, Config};
-use quorate_proto::etcdserverpb as pb;
-
-use crate::support::Member;
+use quorate_testkit::{Cluster, Member, free_address, requests};
 
 fn client(endpoint: &str) -> Client {
     let endpoints = vec![endpoint.parse().unwrap()];
@@ -20,16 +18,9 @@ fn client(endpoint: &str) -> Client {
 async fn put_and_get(writer: &Client, reader: &Client) {
     // Read first, because a read waits for a leader, whereas a write forwarded to a dead leader
     // would be lost.
-    let range = pb::RangeRequest {
-        key: "k".into(),
-        ..pb::RangeRequest::default()
-    };
+    let range = requests::get("k");
     writer.range(range.clone()).await.unwrap();
-    let put = pb::PutRequest {
-        key: "k".into(),
-        value: "v".into(),
-        ..pb::PutRequest::default()
-    };
+    let put = requests::put("k", "v");
     writer.put(put).await.unwrap();
     let response = reader.range(range).await.unwrap();
     assert_eq!(&response.kvs[0].value[..], b"v");
@@ -39,51 +30,27 @@ async fn put_and_get(writer: &Client, reader: &Client) {
 async fn peers_and_clients_connect_over_unix_sockets() {
     let directory = tempfile::tempdir().unwrap();
     let socket = |name: &str| format!("unix://{}/{name}.sock", directory.path().display());
-    let peers = [socket("peer0"), socket("peer1")];
-    let cluster = format!("m0={},m1={}", peers[0], peers[1]);
-    let mut members: Vec<_> = Member::cluster(2)
-        .into_iter()
-        .zip(&peers)
-        .enumerate()
-        .map(|(number, (member, peer))| {
-            let client = socket(&format!("client{number}"));
-            member.with(&[
-                "--listen-peer-urls",
-                peer,
-                "--initial-advertise-peer-urls",
-                peer,
-                "--initial-cluster",
-                &cluster,
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
-        })
-        .collect();
-    members.iter_mut().for_each(Member::launch);
-    members.iter().for_each(Member::wait_ready);
+    let mut members = Cluster::from_members((0..2).map(|number| {
+        let mut member = Member::temporary(number);
+        member.peer_url = socket(&format!("peer{number}"));
+        member.client_url = socket(&format!("client{number}"));
+        member
+    }));
+    members.start();
     put_and_get(&client(&socket("client0")), &client(&socket("client1"))).await;
     // Stale socket files from a killed process do not prevent a restart.
     members[0].kill();
     members[0].start();
     put_and_get(&client(&socket("client1")), &client(&socket("client0"))).await;
-    assert!(members[0].terminate().success());
+    members[0].terminate();
     assert!(!directory.path().join("client0.sock").exists());
     assert!(!directory.path().join("peer0.sock").exists());
 }
 
 #[tokio::test]
 async fn port_is_shared_only_with_socket_reuse_port() {
-    let mut first = Member::cluster(1).remove(0).with(&["--socket-reuse-port"]);
-    first.start();
-    let shared = format!("http://{}", first.client_address());
-    let on_the_same_port = |member: Member| member.with(&["--listen-client-urls", &shared]);
-    let mut second = on_the_same_port(Member::cluster(1).remove(0)).with(&["--socket-reuse-port"]);
-    second.start();
-    let mut third = on_the_same_port(Member::cluster(1).remove(0));
-    third.launch();
-    let (status, log) = third.wait_exit();
-    assert!(!status.success());
-    assert!(log.contains("in use"), "{log}");
+    let url = format!("http://{}", free_address());
+    let on_the_port = || Member::single().with_flag("--listen-client-urls", &url);
+    let _sharing = [(); 2].map(|()| on_the_port().with_args(&["--socket-reuse-port"]).started());
+    on_the_port().assert_start_fails("in use");
 }

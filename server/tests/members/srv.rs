@@ -3,12 +3,9 @@
 use std::net::Ipv4Addr;
 
 use quorate_net::srv::{SrvResolver, SrvTarget};
-use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::{Cluster, DnsServer, Member, assert_contains, in_network_namespace};
 
-use crate::cluster::{has, start};
 use crate::membership_changes::put;
-use crate::name_server::{Zone, in_own_network};
-use crate::support::Member;
 
 const SERVICE: &str = "_etcd-server._tcp.cluster.test.";
 
@@ -19,11 +16,11 @@ fn target(host: &str, port: u16) -> SrvTarget {
 
 #[tokio::test]
 async fn srv_targets_are_sorted_by_priority_and_errors_name_the_query() {
-    let zone = Zone::default()
+    let dns = DnsServer::default()
         .service(SERVICE, 2, "b.test.", 2)
         .service(SERVICE, 1, "a.test.", 1)
         .host("nothing.test.", Ipv4Addr::LOCALHOST);
-    let server = zone.serve("127.0.0.1:0");
+    let server = dns.serve("127.0.0.1:0");
     let resolver = SrvResolver::at(server);
     let found = resolver.lookup("etcd-server", "cluster.test").await;
     assert_eq!(found.unwrap(), [target("a.test.", 1), target("b.test.", 2)]);
@@ -36,55 +33,46 @@ async fn srv_targets_are_sorted_by_priority_and_errors_name_the_query() {
 
 /// Configures `member` to use `--discovery-srv` instead of `--initial-cluster`.
 fn with_srv_discovery(member: Member) -> Member {
-    member.with(&["--initial-cluster", "", "--discovery-srv", "cluster.test"])
+    member.with_args(&["--initial-cluster", "", "--discovery-srv", "cluster.test"])
 }
 
 #[tokio::test]
 async fn members_bootstrap_from_srv_records() {
-    if !in_own_network("srv::members_bootstrap_from_srv_records") {
+    if !in_network_namespace() {
         return;
     }
-    let mut members: Vec<_> = Member::cluster(3)
-        .into_iter()
-        .map(with_srv_discovery)
-        .collect();
-    let mut zone = Zone::default();
+    let mut members = Cluster::temporary(3).map(with_srv_discovery);
+    let mut dns = DnsServer::default();
     for (number, member) in members.iter().enumerate() {
         let host = format!("m{number}.cluster.test.");
         let (_, port) = member.peer_url.rsplit_once(':').unwrap();
         let port = port.parse().unwrap();
-        zone = zone
+        dns = dns
             .service(SERVICE, 0, &host, port)
             .host(&host, Ipv4Addr::LOCALHOST);
     }
-    zone.serve("127.0.0.1:53");
-    let mut outsider = with_srv_discovery(Member::cluster(1).remove(0));
-    outsider.launch();
-    let (status, log) = outsider.wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert!(
-        log.contains("cannot find local etcd member \\\"m0\\\" in SRV records"),
-        "{log}"
-    );
+    dns.serve("127.0.0.1:53");
+    let mut outsider = with_srv_discovery(Member::single());
+    outsider.assert_start_fails("cannot find local etcd member \\\"m0\\\" in SRV records");
 
-    start(&mut members);
+    members.start();
     put(&members[0], "key").await;
-    for member in &members {
-        assert!(has(member, "key", false).await);
+    for member in members.iter() {
+        assert!(member.has_key("key").await);
     }
-    let request = pb::MemberListRequest { linearizable: true };
-    let listed = members[0].membership().await.member_list(request).await;
-    let listed = listed.unwrap().into_inner().members;
+    let listed = members[0].member_list().await;
     let mut names: Vec<_> = listed.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["m0", "m1", "m2"]);
     let url = &listed[0].peer_urls[0];
-    assert!(url.contains(".cluster.test:"), "{url}");
+    assert_contains(url, ".cluster.test:");
 
     // A member with existing data skips DNS discovery, so a wrong domain is harmless.
     members[1].kill();
-    let restarted = members.remove(1).with(&["--discovery-srv", "nowhere.test"]);
+    let restarted = members
+        .remove(1)
+        .with_args(&["--discovery-srv", "nowhere.test"]);
     members.push(restarted);
     members[2].start();
-    assert!(has(&members[2], "key", false).await);
+    assert!(members[2].has_key("key").await);
 }

@@ -1,44 +1,26 @@
 //! Tests of a three-member cluster: replication and the failure of one member.
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
-
-use crate::cluster::{has, leader, start};
-use crate::support::Member;
-
-fn put(key: String) -> pb::PutRequest {
-    pb::PutRequest {
-        key: Bytes::from(key),
-        value: Bytes::from_static(b"v"),
-        ..Default::default()
-    }
-}
+use quorate_testkit::{Cluster, wait_until};
 
 #[tokio::test]
 async fn a_write_to_any_member_is_read_from_every_member() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
+    let members = Cluster::temporary(3).started();
     for (number, member) in members.iter().enumerate() {
-        member
-            .kv()
-            .await
-            .put(put(format!("from-{number}")))
-            .await
-            .unwrap();
+        member.put(&format!("from-{number}"), "v").await;
     }
-    for member in &members {
+    for member in members.iter() {
         for number in 0..3 {
-            assert!(has(member, &format!("from-{number}"), false).await);
+            assert!(member.has_key(&format!("from-{number}")).await);
         }
     }
 }
 
 #[tokio::test]
 async fn leases_are_served_by_followers_too() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
-    let leader = leader(&members).await;
-    let mut lease = members[(leader + 1) % 3].lease().await;
+    let members = Cluster::temporary(3).started();
+    let leader = members.leader().await;
+    let mut lease = members[(leader + 1) % 3].lease();
     let granted = lease
         .lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 9 })
         .await
@@ -56,44 +38,32 @@ async fn leases_are_served_by_followers_too() {
 
 #[tokio::test]
 async fn cluster_survives_a_leader_crash_and_the_old_leader_catches_up() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
-    members[0]
-        .kv()
-        .await
-        .put(put("before".to_owned()))
-        .await
-        .unwrap();
-    let old_leader = leader(&members).await;
+    let mut members = Cluster::temporary(3).started();
+    members[0].put("before", "v").await;
+    let old_leader = members.leader().await;
     members[old_leader].kill();
     let other = (old_leader + 1) % 3;
     // Writes may fail until a new leader is elected, as they do with etcd.
-    let mut kv = members[other].kv().await;
-    while kv.put(put("between".to_owned())).await.is_err() {}
+    let is_written = async || members[other].try_put("between", "v").await.is_ok();
+    wait_until("there is a new leader", is_written).await;
     members[old_leader].start();
-    assert!(has(&members[old_leader], "before", false).await);
-    assert!(has(&members[old_leader], "between", false).await);
+    assert!(members[old_leader].has_key("before").await);
+    assert!(members[old_leader].has_key("between").await);
 }
 
 #[tokio::test]
 async fn member_that_lost_its_data_does_not_bootstrap_again() {
-    let mut members = Member::cluster(3);
-    start(&mut members);
+    let mut members = Cluster::temporary(3).started();
     members[2].kill();
-    std::fs::remove_dir_all(members[2].data_dir()).unwrap();
-    members[2].launch();
-    let (status, log) = members[2].wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("has already been bootstrapped"), "{log}");
+    std::fs::remove_dir_all(&members[2].data_dir).unwrap();
+    members[2].assert_start_fails("has already been bootstrapped");
 }
 
 #[test]
 fn initial_election_tick_advance_can_be_disabled() {
-    let members = Member::cluster(3).into_iter();
     let flags = ["--initial-election-tick-advance=false"];
-    let mut members: Vec<_> = members.map(|member| member.with(&flags)).collect();
-    start(&mut members);
-    for member in &members {
+    let members = Cluster::temporary(3).with_args(&flags).started();
+    for member in members.iter() {
         member.wait_for_log("skipping initial election tick advance");
     }
 }

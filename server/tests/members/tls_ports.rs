@@ -1,53 +1,32 @@
 //! Tests that handshake timeouts and certificate revocation apply to all of a member's TLS
 //! listeners.
 
-use quorate_net::tls::{ClientTls, TlsInfo};
+use quorate_testkit::{CertificateAuthority, Member, free_address, tls_connect};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::authority::Authority;
 use crate::client_security::tls_member;
-use crate::support::{Member, free_port};
 
-/// Configures a member with separate TLS listeners for gRPC, HTTP and metrics. Returns the member
-/// and those three addresses, in that order.
-fn with_separate_listeners(ca: &Authority, flags: &[&str]) -> (Member, [String; 3]) {
-    let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
-    let [http, metrics] = addresses
-        .each_ref()
-        .map(|address| format!("https://{address}"));
-    let member = tls_member(ca, flags);
-    let member = member.with(&[
-        "--listen-client-http-urls",
-        &http,
-        "--listen-metrics-urls",
-        &metrics,
-    ]);
-    let grpc = member.client_address();
-    let [http, metrics] = addresses;
+/// Gives `member` separate TLS listeners for HTTP and metrics. Returns the member and its gRPC,
+/// HTTP and metrics addresses, in that order.
+pub(crate) fn with_separate_listeners(member: Member) -> (Member, [String; 3]) {
+    let [grpc, http, metrics] = [member.client_address(), free_address(), free_address()];
+    let member = member
+        .with_flag("--listen-client-http-urls", format!("https://{http}"))
+        .with_flag("--listen-metrics-urls", format!("https://{metrics}"));
     (member, [grpc, http, metrics])
 }
 
 #[tokio::test]
 async fn stalled_handshake_times_out_on_every_port() {
-    let ca = Authority::new();
-    let (mut member, addresses) = with_separate_listeners(&ca, &[]);
-    let peers = format!("127.0.0.1:{}", free_port());
-    let url = format!("https://{peers}");
-    let all = format!("{}={url}", member.name);
-    member = member.with(&[
-        "--listen-peer-urls",
-        &url,
-        "--initial-advertise-peer-urls",
-        &url,
-        "--initial-cluster",
-        &all,
-        "--peer-cert-file",
-        &ca.path("server.pem"),
-        "--peer-key-file",
-        &ca.path("server.key"),
-    ]);
-    member.start();
+    let ca = CertificateAuthority::new();
+    let (mut member, addresses) = with_separate_listeners(tls_member(&ca));
+    let peers = member.peer_address();
+    member.peer_url = format!("https://{peers}");
+    let _member = member
+        .with_flag("--peer-cert-file", ca.path("server.pem"))
+        .with_flag("--peer-key-file", ca.path("server.key"))
+        .started();
     let mut stalled = Vec::new();
     for address in addresses.iter().chain([&peers]) {
         // Send either nothing or only the start of a TLS handshake record.
@@ -65,31 +44,19 @@ async fn stalled_handshake_times_out_on_every_port() {
 
 #[tokio::test]
 async fn revocation_applies_to_every_client_port() {
-    let ca = Authority::new();
+    let ca = CertificateAuthority::new();
     ca.revoke(&[4711]);
-    let flags = [
-        "--client-cert-auth",
-        "--trusted-ca-file",
-        &ca.certificate(),
-        "--client-crl-file",
-        &ca.path("crl.der"),
-    ];
-    let (mut member, addresses) = with_separate_listeners(&ca, &flags);
+    let member = tls_member(&ca)
+        .with_client_cert_auth(&ca)
+        .with_flag("--client-crl-file", ca.path("crl.der"));
+    let (mut member, addresses) = with_separate_listeners(member);
     member.start();
-    ca.issue_numbered("alice", "alice", 4712);
-    ca.issue_numbered("mallory", "mallory", 4711);
+    ca.issue_with_serial("alice", "alice", 4712);
+    ca.issue_with_serial("mallory", "mallory", 4711);
     for address in &addresses {
         for (name, is_accepted) in [("alice", true), ("mallory", false)] {
-            let info = TlsInfo {
-                trusted_ca_file: ca.certificate(),
-                cert_file: ca.path(&format!("{name}.pem")),
-                key_file: ca.path(&format!("{name}.key")),
-                ..TlsInfo::default()
-            };
-            let tls = ClientTls::new(&info).unwrap();
             let result = async {
-                let stream = TcpStream::connect(address).await?;
-                let mut stream = tls.connect("127.0.0.1", stream).await?;
+                let mut stream = tls_connect(address, &ca.identity(name)).await?;
                 let request = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
                 stream.write_all(request).await?;
                 // In TLS 1.3, a client learns that its certificate was rejected only when it reads.

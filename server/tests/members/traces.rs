@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -13,18 +12,17 @@ use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
+use quorate_testkit::requests::open_watch;
+use quorate_testkit::{Member, free_address, requests, wait_until};
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
-
-use crate::support::Member;
 
 /// A fake OTLP collector that stores every export request.
 #[derive(Clone, Default)]
 struct Collector {
     exports: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
-    exported: Arc<Notify>,
 }
 
 #[tonic::async_trait]
@@ -35,7 +33,7 @@ impl TraceService for Collector {
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let mut exports = self.exports.lock().unwrap();
         exports.push(request.into_inner());
-        self.exported.notify_one();
+
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -62,9 +60,7 @@ impl Collector {
 
     /// Waits until at least `count` RPC spans have arrived.
     async fn wait_for(&self, count: usize) {
-        while self.rpc_spans().len() < count {
-            self.exported.notified().await;
-        }
+        wait_until("spans arrive", async || self.rpc_spans().len() >= count).await;
     }
 
     /// Returns the spans of whole RPCs, without their child spans.
@@ -99,7 +95,7 @@ fn sorted_attributes(attributes: &[KeyValue]) -> Vec<(String, String)> {
 }
 
 fn traced_member(address: &str, rate: &str) -> Member {
-    let mut member = Member::cluster(1).remove(0).with(&[
+    let mut member = Member::single().with_args(&[
         "--enable-distributed-tracing",
         "--distributed-tracing-address",
         address,
@@ -119,16 +115,19 @@ const PARENT_SPAN_ID: &str = "b7ad6b7169203331";
 
 /// Sends a put whose `traceparent` header has the given `sampled` flag. `None` omits the header.
 async fn put(member: &Member, sampled: Option<bool>) {
-    let mut request = Request::new(pb::PutRequest {
-        key: Bytes::from_static(b"k"),
-        ..Default::default()
-    });
+    let mut request = Request::new(requests::put("k", ""));
     if let Some(sampled) = sampled {
         let parent = format!("00-{TRACE_ID}-{PARENT_SPAN_ID}-0{}", u8::from(sampled));
         let parent = parent.parse().unwrap();
         request.metadata_mut().insert("traceparent", parent);
     }
-    member.kv().await.put(request).await.unwrap();
+    member.kv().put(request).await.unwrap();
+}
+
+/// Stops the member on another thread, so that the collector can receive its last spans.
+async fn terminate(mut member: Member) {
+    let stopped = tokio::task::spawn_blocking(move || member.terminate());
+    stopped.await.unwrap();
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -138,13 +137,12 @@ fn hex(bytes: &[u8]) -> String {
 #[tokio::test]
 async fn zero_sampling_rate_traces_only_sampled_callers_and_propagates_context() {
     let (collector, address) = Collector::start().await;
-    let mut member = traced_member(&address, "0");
+    let member = traced_member(&address, "0");
     put(&member, None).await;
     put(&member, Some(false)).await;
     put(&member, Some(true)).await;
     // The member flushes buffered spans on shutdown.
-    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.unwrap().success());
+    terminate(member).await;
     let spans = collector.spans();
     let [inner, span] = &spans[..] else {
         panic!("{spans:?}")
@@ -184,35 +182,18 @@ async fn zero_sampling_rate_traces_only_sampled_callers_and_propagates_context()
 #[tokio::test]
 async fn sampling_rate_applies_without_a_parent_and_spans_carry_the_status_code() {
     let (collector, address) = Collector::start().await;
-    let mut member = traced_member(&address, "1000000");
+    let member = traced_member(&address, "1000000");
     put(&member, None).await;
     put(&member, Some(false)).await;
     let revoke = pb::LeaseRevokeRequest { id: 7 };
-    let rejected = member.lease().await.lease_revoke(revoke).await;
+    let rejected = member.lease().lease_revoke(revoke).await;
     rejected.unwrap_err();
     // A stream that the client drops is traced with the status `CANCELLED`.
-    let (sender, requests) = tokio::sync::mpsc::channel(1);
-    let create = pb::WatchCreateRequest {
-        key: Bytes::from_static(b"k"),
-        ..Default::default()
-    };
-    let create = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
-    sender.send(create).await.unwrap();
-    let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
-    let mut events = member
-        .watch()
-        .await
-        .watch(requests)
-        .await
-        .unwrap()
-        .into_inner();
+    let mut events = open_watch(member.channel(), "k", 0).await;
     events.message().await.unwrap();
-    drop((sender, events));
+    drop(events);
     collector.wait_for(3).await;
-    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.unwrap().success());
+    terminate(member).await;
 
     let mut actual: Vec<_> = collector
         .rpc_spans()
@@ -240,13 +221,9 @@ async fn sampling_rate_applies_without_a_parent_and_spans_carry_the_status_code(
 #[tokio::test]
 async fn data_operations_have_spans_with_etcd_attributes() {
     let (collector, address) = Collector::start().await;
-    let mut member = traced_member(&address, "1000000");
-    let put = |key: &'static str, lease: i64| pb::PutRequest {
-        key: Bytes::from_static(key.as_bytes()),
-        lease,
-        ..Default::default()
-    };
-    let mut lease = member.lease().await;
+    let member = traced_member(&address, "1000000");
+
+    let mut lease = member.lease();
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
     let id = lease.lease_grant(grant).await.unwrap();
     let id = id.into_inner().id;
@@ -257,31 +234,29 @@ async fn data_operations_have_spans_with_etcd_attributes() {
     let renewals = lease.lease_keep_alive(requests).await.unwrap();
     let renewed = renewals.into_inner().message().await;
     renewed.unwrap().unwrap();
-    let mut kv = member.kv().await;
+    let mut kv = member.kv();
+    let put = pb::PutRequest {
+        lease: id,
+        ..requests::put("a", "")
+    };
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
-            key: Bytes::from_static(b"k"),
+            key: "k".into(),
             ..Default::default()
         }],
-        success: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(put("a", id))),
-        }],
-        failure: Vec::new(),
+        ..requests::txn([Operation::RequestPut(put)])
     };
     kv.txn(txn).await.unwrap();
     let range = pb::RangeRequest {
-        key: Bytes::from_static(b"a"),
-        range_end: Bytes::from_static(b"z"),
         limit: 3,
-        ..Default::default()
+        ..requests::range("a", "z")
     };
     kv.range(range.clone()).await.unwrap();
     let mut chunks = kv.range_stream(range).await.unwrap().into_inner();
     while chunks.message().await.unwrap().is_some() {}
     drop((sender, chunks));
     collector.wait_for(5).await;
-    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.unwrap().success());
+    terminate(member).await;
 
     let spans = collector.spans();
     let inner = spans.iter().filter(|span| !span.name.contains('/'));
@@ -312,11 +287,10 @@ async fn data_operations_have_spans_with_etcd_attributes() {
 
 #[tokio::test]
 async fn unreachable_collector_does_not_block_requests_or_shutdown() {
-    let address = format!("127.0.0.1:{}", crate::support::free_port());
-    let mut member = traced_member(&address, "1000000");
+    let address = free_address();
+    let member = traced_member(&address, "1000000");
     for _ in 0..20 {
         put(&member, None).await;
     }
-    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(exit_status.unwrap().success());
+    terminate(member).await;
 }

@@ -1,9 +1,8 @@
 //! Tests of the JSON gateway over WebSocket, using an independent client library.
 
-use std::time::Duration;
-
 use futures_util::{SinkExt as _, StreamExt as _};
-use quorate_net::tls::{ClientTls, TlsInfo};
+use quorate_testkit::requests::enable_auth;
+use quorate_testkit::{CertificateAuthority, Member, TIMEOUT, tls_connect};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -11,13 +10,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use crate::auth;
-use crate::authority::Authority;
-use crate::client_security;
-use crate::support::Member;
-
-/// Generous timeout that no operation should reach, even on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::{auth, client_security};
 
 /// Performs the WebSocket handshake for `path`. The optional `header` can carry an auth token.
 async fn open<S>(stream: S, path: &str, header: Option<(&'static str, &str)>) -> WebSocketStream<S>
@@ -75,7 +68,7 @@ fn put(key: &str) -> Value {
 
 #[tokio::test]
 async fn watch_sends_one_message_per_change() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let mut watch = dial(&member, "/v3/watch").await;
     send_json(&mut watch, json!({"create_request": {"key": "a2V5"}})).await;
     let created = receive_json(&mut watch).await.unwrap();
@@ -105,7 +98,7 @@ async fn watch_sends_one_message_per_change() {
 
 #[tokio::test]
 async fn lease_renewals_share_one_stream() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let mut grant = dial(&member, "/v3/lease/grant").await;
     send_json(&mut grant, json!({"TTL": 600, "ID": 7})).await;
     receive_json(&mut grant).await.unwrap();
@@ -121,10 +114,9 @@ async fn lease_renewals_share_one_stream() {
 
 #[tokio::test]
 async fn token_is_accepted_as_a_subprotocol_or_a_cookie() {
-    let member = Member::alone();
-    auth::set_up(&member).await.unwrap();
-    let alice = auth::login(&member, "alice", "ap").await;
-    let alice = alice.unwrap();
+    let member = Member::single().started();
+    enable_auth(member.channel()).await;
+    let alice = auth::login(&member, "alice").await;
     let range_with_header = async |header: Option<(&'static str, &str)>| {
         let mut socket = open(tcp(&member).await, "/v3/kv/range", header).await;
         send_json(&mut socket, json!({"key": "aw=="})).await;
@@ -148,14 +140,13 @@ async fn token_is_accepted_as_a_subprotocol_or_a_cookie() {
 
 #[tokio::test]
 async fn invalid_request_gets_an_error_before_the_close() {
-    let member = Member::alone();
+    let member = Member::single().started();
     let mut unknown = dial(&member, "/v3/nothing").await;
     let rejected = receive_json(&mut unknown).await.unwrap();
     assert_eq!(rejected["message"], "Not Found");
     assert_eq!(receive_json(&mut unknown).await, None);
     let mut malformed = dial(&member, "/v3/kv/range").await;
-    let sent = malformed.send(Message::text("nonsense")).await;
-    sent.unwrap();
+    malformed.send(Message::text("nonsense")).await.unwrap();
     let rejected = receive_json(&mut malformed).await.unwrap();
     assert_eq!(rejected["code"], 3, "{rejected}");
     assert_eq!(receive_json(&mut malformed).await, None);
@@ -163,19 +154,13 @@ async fn invalid_request_gets_an_error_before_the_close() {
 
 #[tokio::test]
 async fn websocket_works_over_tls_and_does_not_block_shutdown() {
-    let ca = Authority::new();
-    let mut member = client_security::tls_member(&ca, &[]);
-    member.start();
-    let info = TlsInfo {
-        trusted_ca_file: ca.certificate(),
-        ..TlsInfo::default()
-    };
-    let tls = ClientTls::new(&info).unwrap();
-    let stream = tls.connect("127.0.0.1", tcp(&member).await).await;
+    let ca = CertificateAuthority::new();
+    let mut member = client_security::tls_member(&ca).started();
+    let stream = tls_connect(&member.client_address(), &ca.trust()).await;
     let stream = stream.unwrap();
     let mut watch = open(stream, "/v3/watch", None).await;
     send_json(&mut watch, json!({"create_request": {"key": "a2V5"}})).await;
     let created = receive_json(&mut watch).await.unwrap();
     assert_eq!(created["result"]["created"], true, "{created}");
-    assert!(member.terminate().success());
+    member.terminate();
 }

@@ -3,7 +3,8 @@
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 
-use crate::backup::{run_failing, run_ok, save_snapshot};
+use crate::backup::save_snapshot;
+use crate::{run_failing, run_ok};
 
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 

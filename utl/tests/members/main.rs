@@ -4,33 +4,51 @@
 
 mod automatic;
 mod backup;
-#[path = "../../../server/tests/members/cluster.rs"]
-mod cluster;
 mod copied_database;
 mod directories;
-#[path = "../../../server/tests/members/log_entries.rs"]
-mod log_entries;
-#[path = "../../../server/tests/members/ports.rs"]
-mod ports;
-#[path = "../../../server/tests/members/process.rs"]
-mod process;
 mod recover;
 mod skip_entry;
-#[path = "../../../server/tests/members/support.rs"]
-#[expect(
-    dead_code,
-    reason = "shared with the server's tests, which use more of it"
-)]
-mod support;
 
 use std::path::Path;
 use std::process::{Command, Output};
 
+use quorate_testkit::{Member, initial_cluster};
+
 /// Runs `quorateutl` in a directory.
-fn quorateutl(directory: &Path, arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_quorateutl"))
-        .current_dir(directory)
-        .args(arguments)
-        .output()
-        .unwrap()
+fn quorateutl(directory: impl AsRef<Path>, arguments: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorateutl"));
+    command.current_dir(directory).args(arguments);
+    command.output().unwrap()
+}
+
+/// Runs `quorateutl`, asserts that it succeeds, and returns its stdout.
+fn run_ok(directory: impl AsRef<Path>, arguments: &[&str]) -> String {
+    let output = quorateutl(directory, arguments);
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs `quorateutl`, asserts that it exits with `code`, and returns its error message.
+fn run_failing(directory: impl AsRef<Path>, arguments: &[&str], code: i32) -> String {
+    let output = quorateutl(directory, arguments);
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    let start = stderr.find("Error: ").unwrap();
+    stderr[start..].trim_end().to_owned()
+}
+
+/// Runs the restore `command` for `cluster[index]`. Asserts that it succeeds, and returns its
+/// stdout and stderr.
+fn restore_member(command: &[&str], cluster: &[Member], index: usize) -> (String, String) {
+    let member = &cluster[index];
+    let flags = [
+        ["--data-dir", member.data_dir.to_str().unwrap()],
+        ["--name", &member.name],
+        ["--initial-cluster", &initial_cluster(cluster)],
+        ["--initial-advertise-peer-urls", &member.peer_url],
+    ];
+    let output = quorateutl(".", &[command, flags.as_flattened()].concat());
+    assert!(output.status.success(), "{output:?}");
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (text(output.stdout), text(output.stderr))
 }

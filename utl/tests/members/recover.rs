@@ -4,24 +4,27 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
-use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests::enable_auth;
+use quorate_testkit::{Cluster, Member, assert_contains, requests};
 
-use crate::backup::{run_failing, run_ok};
-use crate::cluster;
-use crate::support::Member;
+use crate::{run_failing, run_ok};
 
-fn recover(data: &Path, confirmation: &str) -> (bool, String) {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
+fn spawn_recover(data: &Path) -> Child {
+    Command::new(env!("CARGO_BIN_EXE_quorateutl"))
         .args(["recover", "--data-dir"])
         .arg(data)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .unwrap();
+        .unwrap()
+}
+
+fn recover(data: &Path, confirmation: &str) -> (bool, String) {
+    let mut child = spawn_recover(data);
     let mut stdin = child.stdin.take().unwrap();
     // The command may exit before it prompts, which closes the pipe.
     let _ = writeln!(stdin, "{confirmation}");
@@ -32,49 +35,30 @@ fn recover(data: &Path, confirmation: &str) -> (bool, String) {
     (output.status.success(), text)
 }
 
-pub(crate) async fn put(member: &Member, key: &str) -> i64 {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "v".into(),
-        ..pb::PutRequest::default()
-    };
-    let response = member.kv().await.put(request).await.unwrap();
-    response.into_inner().header.unwrap().revision
-}
-
 pub(crate) async fn count(member: &Member) -> i64 {
-    let request = pb::RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        count_only: true,
-        ..pb::RangeRequest::default()
-    };
-    let response = member.kv().await.range(request).await.unwrap();
-    response.into_inner().count
+    member.range(requests::range("k", "l")).await.count
 }
 
 #[tokio::test]
 async fn confirmed_recovery_creates_a_new_cluster() {
-    let mut members = Member::cluster(3);
-    members.iter_mut().for_each(Member::launch);
-    members.iter().for_each(Member::wait_ready);
+    let mut members = Cluster::temporary(3).started();
     let mut revision = 0;
     for number in 0..50 {
-        revision = put(&members[number % 3], &format!("k{number}")).await;
+        revision = members[number % 3].put(&format!("k{number}"), "v").await;
     }
     assert_eq!(
         count(&members[0]).await,
         50,
         "the survivor has applied every write"
     );
-    let data = members[0].data_dir();
+    let data = members[0].data_dir.clone();
     let (succeeded, text) = recover(&data, "yes");
     assert!(
         !succeeded && text.contains("stop the member first"),
         "{text}"
     );
 
-    assert!(members[0].terminate().success());
+    members[0].terminate();
     let (succeeded, text) = recover(&data, "yes");
     assert!(
         !succeeded && text.contains("the quorum is not lost"),
@@ -99,32 +83,30 @@ async fn confirmed_recovery_creates_a_new_cluster() {
         50,
         "recovery preserves every write"
     );
-    let next = put(&members[0], "k50").await;
+    let next = members[0].put("k50", "v").await;
     assert!(next > revision + 1_000_000, "revisions are never reused");
     // An old member that restarts with its old data must be rejected by the new cluster.
     members[1].launch();
     members[1].wait_for_log("cluster ID mismatch");
-    let request = pb::MemberListRequest { linearizable: true };
-    let mut membership = members[0].membership().await;
-    let list = membership.member_list(request).await.unwrap();
-    assert_eq!(list.into_inner().members.len(), 1);
-    assert_eq!(put(&members[0], "k51").await, next + 1);
+    assert_eq!(members[0].member_list().await.len(), 1);
+    assert_eq!(members[0].put("k51", "v").await, next + 1);
 }
 
-/// Returns a three-member cluster whose first member is stopped.
-async fn three_with_one_stopped() -> Vec<Member> {
-    let mut members = Member::cluster(3);
-    cluster::start(&mut members);
-    put(&members[0], "k").await;
-    assert!(members[0].terminate().success());
+/// Returns a three-member cluster whose first member is stopped and whose others are killed.
+async fn stopped_cluster() -> Cluster {
+    let mut members = Cluster::temporary(3).started();
+    members[0].put("k", "v").await;
+    members[0].terminate();
+    members[1].kill();
+    members[2].kill();
     members
 }
 
 /// Asserts that `recover` fails with `reason` and does not archive the member's data.
 fn assert_refused(member: &Member, reason: &str) {
-    let (succeeded, text) = recover(&member.data_dir(), "yes");
+    let (succeeded, text) = recover(&member.data_dir, "yes");
     assert!(!succeeded && text.contains(reason), "{text}");
-    assert_eq!(member.data_dir().read_dir().unwrap().count(), 1);
+    assert_eq!(member.data_dir.read_dir().unwrap().count(), 1);
 }
 
 fn listen_at(url: &str) -> TcpListener {
@@ -133,31 +115,16 @@ fn listen_at(url: &str) -> TcpListener {
 
 #[tokio::test]
 async fn member_that_rejects_status_requests_counts_as_running() {
-    let mut members = Member::cluster(3);
-    cluster::start(&mut members);
-    let mut auth = AuthClient::new(members[1].channel().await);
-    let user = pb::AuthUserAddRequest {
-        name: "root".into(),
-        password: "secret".into(),
-        ..Default::default()
-    };
-    auth.user_add(user).await.unwrap();
-    let role = pb::AuthUserGrantRoleRequest {
-        user: "root".into(),
-        role: "root".into(),
-    };
-    auth.user_grant_role(role).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    assert!(members[0].terminate().success());
+    let mut members = Cluster::temporary(3).started();
+    enable_auth(members[1].channel()).await;
+    members[0].terminate();
     members[2].kill();
     assert_refused(&members[0], "a process is running at the address of");
 }
 
 #[tokio::test]
 async fn any_open_port_of_any_member_prevents_recovery() {
-    let mut members = three_with_one_stopped().await;
-    members[1].kill();
-    members[2].kill();
+    let members = stopped_cluster().await;
     // A listener that never responds simulates a paused process or a failed TLS handshake.
     for (url, reason) in [
         (members[1].peer_url.clone(), "may be serving clients"),
@@ -171,10 +138,8 @@ async fn any_open_port_of_any_member_prevents_recovery() {
 
 #[tokio::test]
 async fn second_survivor_cannot_be_recovered_after_the_first() {
-    let mut members = three_with_one_stopped().await;
-    members[1].kill();
-    members[2].kill();
-    let (succeeded, text) = recover(&members[1].data_dir(), "yes");
+    let mut members = stopped_cluster().await;
+    let (succeeded, text) = recover(&members[1].data_dir, "yes");
     assert!(succeeded, "{text}");
     members[1].start();
     assert_refused(&members[0], "already recovered");
@@ -182,64 +147,49 @@ async fn second_survivor_cannot_be_recovered_after_the_first() {
 
 #[tokio::test]
 async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
-    let mut members = three_with_one_stopped().await;
-    members[1].kill();
-    members[2].kill();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
-        .args(["recover", "--data-dir"])
-        .arg(members[0].data_dir())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let members = stopped_cluster().await;
+    let mut child = spawn_recover(&members[0].data_dir);
+    let mut stdout = child.stdout.take().unwrap();
     let mut shown = Vec::new();
     while !shown.ends_with(b"Type yes to continue: ") {
         let mut byte = [0];
-        child
-            .stdout
-            .as_mut()
-            .unwrap()
-            .read_exact(&mut byte)
-            .unwrap();
+        stdout.read_exact(&mut byte).unwrap();
         shown.extend(byte);
     }
     let _listener = listen_at(&members[1].peer_url);
     writeln!(child.stdin.as_mut().unwrap(), "yes").unwrap();
     let output = child.wait_with_output().unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("may be serving clients"), "{error}");
+    assert_contains(&error, "may be serving clients");
 }
 
 #[tokio::test]
 async fn unreachable_member_requires_assume_down() {
-    let mut member = Member::alone();
+    let mut member = Member::single().started();
     // A relative socket path counts as unreachable, because it might exist in that member's working
     // directory.
     let add = pb::MemberAddRequest {
         peer_urls: vec!["unix://absent:1".to_owned()],
         is_learner: false,
     };
-    let added = member.membership().await.member_add(add).await.unwrap();
+    let added = member.membership().member_add(add).await.unwrap();
     let id = format!("{:x}", added.into_inner().member.unwrap().id);
     member.kill();
     assert_refused(&member, &format!("--assume-down={id}"));
 
-    let data = member.data_dir();
+    let data = member.data_dir.clone();
     let command = ["recover", "--yes", "--data-dir", ".", "--assume-down"];
     let error = run_failing(&data, &[&command[..], &["other"]].concat(), 128);
-    assert!(error.contains("not the name or ID"), "{error}");
+    assert_contains(&error, "not the name or ID");
     run_ok(&data, &[&command[..], &[&id]].concat());
     member.start();
-    put(&member, "k").await;
+    member.put("k", "v").await;
 }
 
 #[tokio::test]
 async fn an_interrupted_recovery_is_undone_by_the_next_run() {
-    let mut members = three_with_one_stopped().await;
-    members[1].kill();
-    members[2].kill();
-    let data = members[0].data_dir();
+    let mut members = stopped_cluster().await;
+    let data = members[0].data_dir.clone();
     std::fs::write(data.join("member/snap/notes"), "").unwrap();
     assert!(recover(&data, "yes").0);
     assert!(data.join("member/snap/notes").exists());
@@ -264,6 +214,6 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
         !succeeded && text.contains("Rolled back an interrupted recovery"),
         "{text}"
     );
-    cluster::start(&mut members);
+    members.start();
     assert_eq!(count(&members[0]).await, 1);
 }

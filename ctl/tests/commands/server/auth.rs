@@ -6,7 +6,7 @@ use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
-use super::{MockServer, header};
+use super::{MockServer, Reply, header};
 
 /// Implements the `Auth` service. The RPCs in braces record the request and return only a header;
 /// the remaining methods are written out in full.
@@ -18,7 +18,7 @@ macro_rules! service {
             async fn $name(
                 &self,
                 request: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
+            ) -> Reply<pb::$response> {
                 self.record(&request);
                 Ok(Response::new(pb::$response { header: header(1) }))
             }
@@ -53,7 +53,7 @@ service! {
     async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,
-    ) -> Result<Response<pb::AuthEnableResponse>, Status> {
+    ) -> Reply<pb::AuthEnableResponse> {
         let is_granted = self.has_received("AuthUserGrantRoleRequest");
         self.record(&request);
         if !is_granted {
@@ -66,7 +66,7 @@ service! {
     async fn auth_status(
         &self,
         _: Request<pb::AuthStatusRequest>,
-    ) -> Result<Response<pb::AuthStatusResponse>, Status> {
+    ) -> Reply<pb::AuthStatusResponse> {
         Ok(Response::new(pb::AuthStatusResponse {
             header: header(1),
             enabled: true,
@@ -77,7 +77,7 @@ service! {
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+    ) -> Reply<pb::AuthenticateResponse> {
         self.record(&request);
         Ok(Response::new(pb::AuthenticateResponse {
             header: header(1),
@@ -88,7 +88,7 @@ service! {
     async fn user_get(
         &self,
         _: Request<pb::AuthUserGetRequest>,
-    ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
+    ) -> Reply<pb::AuthUserGetResponse> {
         Ok(Response::new(pb::AuthUserGetResponse {
             header: header(1),
             roles: vec!["r".to_string(), "r2".to_string()],
@@ -98,7 +98,7 @@ service! {
     async fn user_list(
         &self,
         _: Request<pb::AuthUserListRequest>,
-    ) -> Result<Response<pb::AuthUserListResponse>, Status> {
+    ) -> Reply<pb::AuthUserListResponse> {
         Ok(Response::new(pb::AuthUserListResponse {
             header: header(1),
             users: vec!["a".to_string(), "n".to_string()],
@@ -108,7 +108,7 @@ service! {
     async fn role_get(
         &self,
         request: Request<pb::AuthRoleGetRequest>,
-    ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
+    ) -> Reply<pb::AuthRoleGetResponse> {
         let perm = match request.get_ref().role.as_str() {
             "r" => vec![
                 permission(Type::Readwrite, "a", "z"),
@@ -132,7 +132,7 @@ service! {
     async fn role_list(
         &self,
         _: Request<pb::AuthRoleListRequest>,
-    ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
+    ) -> Reply<pb::AuthRoleListResponse> {
         Ok(Response::new(pb::AuthRoleListResponse {
             header: header(1),
             roles: vec!["r".to_string(), "r2".to_string()],

@@ -2,9 +2,9 @@
 
 use quorate_net::grpc::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb as pb;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::{MockServer, header};
+use super::{MockServer, Reply, header};
 
 fn initial_member() -> pb::Member {
     pb::Member {
@@ -21,7 +21,7 @@ impl Cluster for MockServer {
     async fn member_list(
         &self,
         _: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
+    ) -> Reply<pb::MemberListResponse> {
         Ok(Response::new(pb::MemberListResponse {
             header: header(0),
             members: vec![initial_member()],
@@ -31,7 +31,7 @@ impl Cluster for MockServer {
     async fn member_add(
         &self,
         request: Request<pb::MemberAddRequest>,
-    ) -> Result<Response<pb::MemberAddResponse>, Status> {
+    ) -> Reply<pb::MemberAddResponse> {
         let request = request.into_inner();
         let learner = pb::Member {
             id: 10501334649042878790,
@@ -49,7 +49,7 @@ impl Cluster for MockServer {
     async fn member_remove(
         &self,
         _: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+    ) -> Reply<pb::MemberRemoveResponse> {
         Ok(Response::new(pb::MemberRemoveResponse {
             header: header(0),
             members: vec![initial_member()],
@@ -59,7 +59,7 @@ impl Cluster for MockServer {
     async fn member_update(
         &self,
         _: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+    ) -> Reply<pb::MemberUpdateResponse> {
         Ok(Response::new(pb::MemberUpdateResponse {
             header: header(0),
             members: vec![initial_member()],
@@ -69,7 +69,7 @@ impl Cluster for MockServer {
     async fn member_promote(
         &self,
         _: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+    ) -> Reply<pb::MemberPromoteResponse> {
         Ok(Response::new(pb::MemberPromoteResponse {
             header: header(0),
             members: vec![initial_member()],

@@ -7,7 +7,7 @@ use quorate_proto::v3lockpb as lpb;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{MockServer, header, key_value};
+use super::{MockServer, Reply, header, key_value};
 
 fn lock_key(name: &[u8], lease: i64) -> Vec<u8> {
     [name, format!("/{lease:x}").as_bytes()].concat()
@@ -15,10 +15,7 @@ fn lock_key(name: &[u8], lease: i64) -> Vec<u8> {
 
 #[tonic::async_trait]
 impl Lock for MockServer {
-    async fn lock(
-        &self,
-        request: Request<lpb::LockRequest>,
-    ) -> Result<Response<lpb::LockResponse>, Status> {
+    async fn lock(&self, request: Request<lpb::LockRequest>) -> Reply<lpb::LockResponse> {
         self.record(&request);
         let request = request.into_inner();
         Ok(Response::new(lpb::LockResponse {
@@ -27,10 +24,7 @@ impl Lock for MockServer {
         }))
     }
 
-    async fn unlock(
-        &self,
-        request: Request<lpb::UnlockRequest>,
-    ) -> Result<Response<lpb::UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<lpb::UnlockRequest>) -> Reply<lpb::UnlockResponse> {
         self.record(&request);
         let header = header(13);
         Ok(Response::new(lpb::UnlockResponse { header }))
@@ -41,32 +35,20 @@ impl Lock for MockServer {
 impl Election for MockServer {
     type ObserveStream = ReceiverStream<Result<epb::LeaderResponse, Status>>;
 
-    async fn campaign(
-        &self,
-        _: Request<epb::CampaignRequest>,
-    ) -> Result<Response<epb::CampaignResponse>, Status> {
+    async fn campaign(&self, _: Request<epb::CampaignRequest>) -> Reply<epb::CampaignResponse> {
         Err(Status::unimplemented("not needed here"))
     }
 
-    async fn proclaim(
-        &self,
-        _: Request<epb::ProclaimRequest>,
-    ) -> Result<Response<epb::ProclaimResponse>, Status> {
+    async fn proclaim(&self, _: Request<epb::ProclaimRequest>) -> Reply<epb::ProclaimResponse> {
         Err(Status::unimplemented("not needed here"))
     }
 
-    async fn leader(
-        &self,
-        _: Request<epb::LeaderRequest>,
-    ) -> Result<Response<epb::LeaderResponse>, Status> {
+    async fn leader(&self, _: Request<epb::LeaderRequest>) -> Reply<epb::LeaderResponse> {
         Err(Status::unimplemented("not needed here"))
     }
 
     /// Reports two successive leaders, then ends the stream.
-    async fn observe(
-        &self,
-        _: Request<epb::LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, _: Request<epb::LeaderRequest>) -> Reply<Self::ObserveStream> {
         let (sender, receiver) = tokio::sync::mpsc::channel(2);
         for (revision, value) in [(3, "first"), (5, "second")] {
             let leader = epb::LeaderResponse {
@@ -78,10 +60,7 @@ impl Election for MockServer {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    async fn resign(
-        &self,
-        _: Request<epb::ResignRequest>,
-    ) -> Result<Response<epb::ResignResponse>, Status> {
+    async fn resign(&self, _: Request<epb::ResignRequest>) -> Reply<epb::ResignResponse> {
         Err(Status::unimplemented("not needed here"))
     }
 }

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{MockServer, header};
+use super::{MockServer, Reply, header};
 
 /// Metrics of two clients. One has a user agent with an escape sequence that would clear the
 /// terminal.
@@ -73,7 +73,7 @@ macro_rules! service {
             async fn $name(
                 &self,
                 _: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
+            ) -> Reply<pb::$response> {
                 Err(Status::unimplemented("not canned"))
             }
         )*
@@ -96,14 +96,14 @@ service! {
     async fn snapshot(
         &self,
         _: Request<pb::SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    ) -> Reply<Self::SnapshotStream> {
         Err(Status::unimplemented("not canned"))
     }
 
     async fn status(
         &self,
         _: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
+    ) -> Reply<pb::StatusResponse> {
         Ok(Response::new(pb::StatusResponse {
             header: header(6),
             version: "3.7.4".to_owned(),
@@ -123,7 +123,7 @@ service! {
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
-    ) -> Result<Response<pb::DefragmentResponse>, Status> {
+    ) -> Reply<pb::DefragmentResponse> {
         self.record(&request);
         Ok(Response::new(pb::DefragmentResponse { header: header(0) }))
     }

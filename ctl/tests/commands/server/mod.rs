@@ -21,6 +21,8 @@ use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
@@ -63,30 +65,38 @@ fn contains_prefix(requests: &[String], request: &str) -> bool {
 pub(crate) fn start() -> (SocketAddr, RequestLog) {
     let mock = MockServer::default();
     let requests = mock.requests.clone();
-    let (sender, receiver) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        runtime.unwrap().block_on(async move {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            sender.send(listener.local_addr().unwrap()).unwrap();
-            Server::builder()
-                .add_service(AuthServer::new(mock.clone()))
-                .add_service(KvServer::new(mock.clone()))
-                .add_service(LeaseServer::new(mock.clone()))
-                .add_service(ClusterServer::new(mock.clone()))
-                .add_service(ElectionServer::new(mock.clone()))
-                .add_service(LockServer::new(mock.clone()))
-                .add_service(MaintenanceServer::new(mock.clone()))
-                .add_service(WatchServer::new(mock.clone()))
-                .serve_with_incoming(maintenance::grpc_connections(listener, mock))
-                .await
-                .unwrap();
-        });
+    let address = serve_in_background(async move |listener| {
+        Server::builder()
+            .add_service(AuthServer::new(mock.clone()))
+            .add_service(KvServer::new(mock.clone()))
+            .add_service(LeaseServer::new(mock.clone()))
+            .add_service(ClusterServer::new(mock.clone()))
+            .add_service(ElectionServer::new(mock.clone()))
+            .add_service(LockServer::new(mock.clone()))
+            .add_service(MaintenanceServer::new(mock.clone()))
+            .add_service(WatchServer::new(mock.clone()))
+            .serve_with_incoming(maintenance::grpc_connections(listener, mock))
+            .await
+            .unwrap();
     });
-    (receiver.recv().unwrap(), requests)
+    (address, requests)
 }
+
+/// Runs `serve` with a new loopback listener on its own thread, and returns the listener's address.
+pub(crate) fn serve_in_background(
+    serve: impl AsyncFnOnce(TcpListener) + Send + 'static,
+) -> SocketAddr {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let address = listener.local_addr().unwrap();
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    std::thread::spawn(move || {
+        runtime.block_on(async { serve(TcpListener::from_std(listener).unwrap()).await });
+    });
+    address
+}
+
+type Reply<T> = Result<Response<T>, Status>;
 
 /// The lease ID that every `LeaseGrant` returns.
 const GRANTED_LEASE_ID: i64 = 1418812034775757623;
@@ -135,10 +145,7 @@ fn lease_not_found() -> Status {
 impl Kv for MockServer {
     type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
-    async fn range(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
         self.record(&request);
         if request.get_ref().revision > 6 {
             let message = "etcdserver: mvcc: required revision is a future revision";
@@ -153,17 +160,11 @@ impl Kv for MockServer {
         }))
     }
 
-    async fn range_stream(
-        &self,
-        _: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, _: Request<pb::RangeRequest>) -> Reply<Self::RangeStreamStream> {
         Err(Status::unimplemented("not canned"))
     }
 
-    async fn put(
-        &self,
-        request: Request<pb::PutRequest>,
-    ) -> Result<Response<pb::PutResponse>, Status> {
+    async fn put(&self, request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         self.record(&request);
         Ok(Response::new(pb::PutResponse {
             header: header(4),
@@ -174,7 +175,7 @@ impl Kv for MockServer {
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+    ) -> Reply<pb::DeleteRangeResponse> {
         self.record(&request);
         Ok(Response::new(pb::DeleteRangeResponse {
             header: header(7),
@@ -183,10 +184,7 @@ impl Kv for MockServer {
         }))
     }
 
-    async fn txn(
-        &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         use pb::response_op::Response as Inner;
         self.record(&request);
         let put = pb::PutResponse {
@@ -208,7 +206,7 @@ impl Kv for MockServer {
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
+    ) -> Reply<pb::CompactionResponse> {
         self.record(&request);
         Ok(Response::new(pb::CompactionResponse { header: header(9) }))
     }
@@ -221,7 +219,7 @@ impl Lease for MockServer {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+    ) -> Reply<pb::LeaseGrantResponse> {
         Ok(Response::new(pb::LeaseGrantResponse {
             header: header(11),
             id: GRANTED_LEASE_ID,
@@ -233,7 +231,7 @@ impl Lease for MockServer {
     async fn lease_revoke(
         &self,
         _: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+    ) -> Reply<pb::LeaseRevokeResponse> {
         Err(lease_not_found())
     }
 
@@ -241,19 +239,16 @@ impl Lease for MockServer {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> Reply<Self::LeaseKeepAliveStream> {
         let mut requests = request.into_inner();
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
+                let is_known = request.id == GRANTED_LEASE_ID;
                 let response = pb::LeaseKeepAliveResponse {
                     header: header(17),
                     id: request.id,
-                    ttl: if request.id == GRANTED_LEASE_ID {
-                        10
-                    } else {
-                        0
-                    },
+                    ttl: if is_known { 10 } else { 0 },
                 };
                 let _ = sender.send(Ok(response)).await;
             }
@@ -264,7 +259,7 @@ impl Lease for MockServer {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+    ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let pb::LeaseTimeToLiveRequest { id, keys } = *request.get_ref();
         let is_known = id != 0x99;
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
@@ -283,7 +278,7 @@ impl Lease for MockServer {
     async fn lease_leases(
         &self,
         _: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+    ) -> Reply<pb::LeaseLeasesResponse> {
         let ids = [1418812034775757599, 1418812034775757611];
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: header(10),
@@ -301,7 +296,7 @@ impl Watch for MockServer {
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Reply<Self::WatchStream> {
         let mut requests = request.into_inner();
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         tokio::spawn(async move {

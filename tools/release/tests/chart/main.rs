@@ -3,17 +3,9 @@
 //!
 //! The ignored tests need helm, curl and the workspace's binaries. `ci/chart.sh` runs them.
 
-#[path = "../../../../server/tests/members/authority.rs"]
-#[expect(dead_code, reason = "the server's tests use more of it")]
-mod authority;
 mod lifecycle;
 mod membership;
 mod pods;
-#[path = "../../../../server/tests/members/ports.rs"]
-mod ports;
-#[path = "../../../../server/tests/members/process.rs"]
-#[expect(dead_code, reason = "the server's tests use more of it")]
-mod process;
 mod release;
 mod schema;
 

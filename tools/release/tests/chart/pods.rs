@@ -5,23 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_testkit::{CertificateAuthority, Process, TIMEOUT, free_port, quorate};
 use rcgen::KeyPair;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::authority::Authority;
-use crate::ports::free_port;
-use crate::process::{Process, quorate};
 use crate::release::{Release, items, text};
-
-/// Only ends a test that would otherwise hang.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The root password to assume when it comes from an existing secret instead of the chart.
 const EXISTING_PASSWORD: &str = "-$(it's: odd)";
@@ -34,12 +29,12 @@ pub(crate) struct Pods {
     /// The release's values merged with the chart's defaults. They determine the file names in
     /// secrets.
     values: Value,
-    ca: Authority,
+    ca: CertificateAuthority,
 }
 
 impl Pods {
     pub(crate) fn new(values: &Value) -> Self {
-        let ca = Authority::new();
+        let ca = CertificateAuthority::new();
         ca.issue("pod", "pod", &["127.0.0.1"]);
         Self {
             members: BTreeMap::new(),
@@ -52,7 +47,7 @@ impl Pods {
 
     /// Replaces all pods with those of `release`, and waits until they are ready.
     pub(crate) fn start(&mut self, release: &Release) {
-        self.stop();
+        self.members.clear();
         let replicas = release.object("StatefulSet")["spec"]["replicas"].as_u64();
         let ordinals = 0..replicas.unwrap();
         let pod = release.pod("StatefulSet");
@@ -132,7 +127,7 @@ impl Pods {
                 value.replace(&format!("{mount}/"), &format!("{}{mount}/", root.display()))
             })
         };
-        let server = PathBuf::from(quorate().get_program());
+        let server = quorate();
         let mut command = Command::new(match arguments[0].trim_start_matches("/usr/local/bin/") {
             "etcd" => server,
             "etcdctl" => server.with_file_name("quoratectl"),
@@ -233,26 +228,11 @@ impl Pods {
                 return;
             }
             let member = self.members.get_mut(&ordinal).unwrap();
-            let is_running = member.child.try_wait().unwrap().is_none();
-            assert!(is_running || member.log.wait_for_end());
+            let is_running = member.exit_status().is_none();
             let is_starting = is_running && Instant::now() < deadline;
-            assert!(is_starting, "not ready:\n{}", member.log.text());
+            assert!(is_starting, "not ready:\n{}", member.log().text());
             std::thread::sleep(Duration::from_millis(20));
         }
-    }
-
-    fn stop(&mut self) {
-        for mut member in std::mem::take(&mut self.members).into_values() {
-            // The process may have exited already.
-            let _ = member.child.kill();
-            let _ = member.child.wait();
-        }
-    }
-}
-
-impl Drop for Pods {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 

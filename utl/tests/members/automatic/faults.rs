@@ -6,36 +6,23 @@ use std::path::Path;
 
 use quorate_backup::Moment;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::{Cluster, Member, assert_contains, wait_until};
 
 use super::{
-    SNAPSHOT_UPLOADED, TestTarget, backed_up_to, hash, objects, path_str, put, restore, until,
+    SNAPSHOT_UPLOADED, TestTarget, backed_up_to, objects, path_str, put, restore, start_member,
+    verify,
 };
-use crate::backup::{run_failing, run_ok};
-use crate::cluster::{leader, start};
 use crate::copied_database::assert_only_third_is_excluded;
-use crate::quorateutl;
-use crate::support::Member;
-
-fn start_member(target: &TestTarget) -> Member {
-    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
-    member.start();
-    member.wait_for_log(SNAPSHOT_UPLOADED);
-    member
-}
-
-fn verify(target: &TestTarget, flags: &[&str]) -> String {
-    let arguments = [&["backup", "verify", &target.address], flags].concat();
-    run_ok(Path::new("."), &arguments)
-}
+use crate::{quorateutl, restore_member, run_failing, run_ok};
 
 fn verify_fails(target: &TestTarget, flags: &[&str]) -> String {
     let arguments = [&["backup", "verify", &target.address], flags].concat();
-    run_failing(Path::new("."), &arguments, 1)
+    run_failing(".", &arguments, 1)
 }
 
 async fn until_restorable(target: &TestTarget, revision: i64) {
-    until("the revision is restored by default", || {
-        let output = quorateutl(Path::new("."), &["backup", "verify", &target.address]);
+    wait_until("the revision is restored by default", async || {
+        let output = quorateutl(".", &["backup", "verify", &target.address]);
         String::from_utf8_lossy(&output.stdout).contains(&format!("revision {revision} "))
     })
     .await;
@@ -43,7 +30,7 @@ async fn until_restorable(target: &TestTarget, revision: i64) {
 
 pub(super) fn timelines(target: &TestTarget) -> Vec<serde_json::Value> {
     let arguments = ["backup", "list", &target.address, "-w", "json"];
-    serde_json::from_str(&run_ok(Path::new("."), &arguments)).unwrap()
+    serde_json::from_str(&run_ok(".", &arguments)).unwrap()
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -78,14 +65,14 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
     check_old_states();
     assert!(verify(target, &["--all"]).contains("1575800040"));
 
-    let member = backed_up_to(target, Member::cluster(1)).remove(0);
-    let mut member = member.with(&["--backup-retention", "0"]);
-    copy_directory(&fixture.join("data"), &member.data_dir());
+    let member = backed_up_to(target, Member::single());
+    let mut member = member.with_args(&["--backup-retention", "0"]);
+    copy_directory(&fixture.join("data"), &member.data_dir);
     member.start();
     member.wait_for_log("resumed continuous backup");
     let last = put(&member, 20).await.unwrap();
-    let expected = hash(&member, last).await;
-    assert!(member.terminate().success());
+    let expected = member.hash_kv(last).await;
+    member.terminate();
     assert_eq!(timelines(target).len(), 1);
     assert!(verify(target, &["--all"]).contains(&format!("HashKV:   {expected} ")));
     check_old_states();
@@ -100,18 +87,19 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
 
     // Restoring with production's peer URL gives the drill the same cluster ID. The drill still
     // listens on its own address.
-    let mut drill = backed_up_to(target, Member::cluster(1)).remove(0);
-    drill.peer_url.clone_from(&production.peer_url);
+    let mut drill = backed_up_to(target, Member::single());
+    let own_url = std::mem::replace(&mut drill.peer_url, production.peer_url.clone());
     restore(target, &drill, &[]);
+    drill.peer_url = own_url;
     drill.start();
     drill.wait_for_log(SNAPSHOT_UPLOADED);
     let drilled = put(&drill, 1).await.unwrap();
-    assert!(drill.terminate().success());
+    drill.terminate();
 
     production.wait_for_log("another cluster with the same id is writing backups");
     until_restorable(target, revision).await;
     let error = verify_fails(target, &["--revision", &drilled.to_string()]);
-    assert!(error.contains("newer than the backup"), "{error}");
+    assert_contains(&error, "newer than the backup");
     let clone = &timelines(target)[1];
     assert_eq!(clone["remark"], "used only with --timeline");
     let name = clone["timeline"].as_str().unwrap();
@@ -139,35 +127,33 @@ async fn a_deleted_last_segment_fails_verify() {
     let target = &TestTarget::new();
     let mut member = start_member(target);
     put(&member, 0).await.unwrap();
-    assert!(member.terminate().success());
+    member.terminate();
     let last = objects(target, "log-").pop().unwrap();
     std::fs::remove_file(last).unwrap();
     let error = verify_fails(target, &[]);
-    assert!(error.contains("but are now missing"), "{error}");
+    assert_contains(&error, "but are now missing");
 }
 
 #[tokio::test]
 async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let target = &TestTarget::new();
-    let mut members = backed_up_to(target, Member::cluster(3));
-    start(&mut members);
-    let first = leader(&members).await;
+    let members = Cluster::temporary(3)
+        .map(|member| backed_up_to(target, member))
+        .started();
+    let first = members.leader().await;
     let next = (first + 1) % 3;
     members[first].wait_for_log(SNAPSHOT_UPLOADED);
     let revision = put(&members[next], 0).await.unwrap();
     // Backup timestamps are accurate only to one second.
     let written = Moment::now();
-    until("the clock advances", || Moment::now().0 > written.0 + 1000).await;
+    wait_until("the clock advances", async || {
+        Moment::now().0 > written.0 + 1000
+    })
+    .await;
     let time = Moment::now().to_string();
 
-    let status = members[next]
-        .maintenance()
-        .await
-        .status(pb::StatusRequest {})
-        .await;
-    let header = status.unwrap().into_inner().header;
-    let target_id = header.unwrap().member_id;
-    let mut maintenance = members[first].maintenance().await;
+    let target_id = members[next].id().await;
+    let mut maintenance = members[first].maintenance();
     let moved = maintenance.move_leader(pb::MoveLeaderRequest { target_id });
     moved.await.unwrap();
     members[next].wait_for_log("resumed continuous backup");
@@ -177,7 +163,7 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     // On a stalled machine the write's time may be unknown, but the result must never be an older
     // state.
     let arguments = ["backup", "verify", &target.address, "--time", &time];
-    let output = quorateutl(Path::new("."), &arguments);
+    let output = quorateutl(".", &arguments);
     let combined = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let is_exact = combined.contains(&format!("Restored: revision {revision} "));
     assert!(
@@ -205,7 +191,7 @@ async fn writes_from_before_a_crash_are_not_silently_dated_after_it() {
     member.start();
     until_restorable(target, revision).await;
     let error = verify_fails(target, &["--time", &time]);
-    assert!(error.contains("at unknown times"), "{error}");
+    assert_contains(&error, "at unknown times");
 }
 
 #[tokio::test]
@@ -222,13 +208,12 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
         path_str(directory.path())
     );
 
-    let mut member = Member::cluster(1)
-        .remove(0)
-        .with(&["--backup-dir", &relative]);
-    member.start();
+    let mut member = Member::single()
+        .with_args(&["--backup-dir", &relative])
+        .started();
     let revision = put(&member, 0).await.unwrap();
     member.wait_for_log(SNAPSHOT_UPLOADED);
-    assert!(member.terminate().success());
+    member.terminate();
     let verified = run_ok(directory.path(), &["backup", "verify", "link/", "--all"]);
     assert!(verified.contains(&format!("revision {revision} ")));
     assert!(foreign.exists());
@@ -238,52 +223,36 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
 async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let target = &TestTarget::new();
     // Enable backups on one member only, as if the next leader were also shutting down.
-    let mut members = Member::cluster(3);
-    start(&mut members);
-    let follower = (leader(&members).await + 1) % 3;
+    let mut members = Cluster::temporary(3).started();
+    let follower = (members.leader().await + 1) % 3;
     let mut first = members.remove(follower);
-    assert!(first.terminate().success());
-    let mut first = backed_up_to(target, vec![first]).remove(0);
-    first.start();
-    let status = first.maintenance().await.status(pb::StatusRequest {}).await;
-    let target_id = status.unwrap().into_inner().header.unwrap().member_id;
-    for member in &members {
+    first.terminate();
+    let mut first = backed_up_to(target, first).started();
+    let target_id = first.id().await;
+    for member in members.iter() {
         // Send the request to every member, because only the leader accepts it.
-        let mut maintenance = member.maintenance().await;
+        let mut maintenance = member.maintenance();
         let _ = maintenance
             .move_leader(pb::MoveLeaderRequest { target_id })
             .await;
     }
     first.wait_for_log(SNAPSHOT_UPLOADED);
     let revision = put(&first, 0).await.unwrap();
-    assert!(first.terminate().success());
+    first.terminate();
     let verified = verify(target, &[]);
-    assert!(
-        verified.contains(&format!("revision {revision} ")),
-        "{verified}"
-    );
+    assert_contains(&verified, &format!("revision {revision} "));
 }
 
 #[tokio::test]
 async fn members_restored_from_a_growing_backup_do_not_form_one_cluster() {
     let target = &TestTarget::new();
     let source = start_member(target);
-    let mut members = Member::cluster(3);
-    let cluster = members
-        .iter()
-        .map(|it| format!("{}={}", it.name, it.peer_url));
-    let cluster = cluster.collect::<Vec<_>>().join(",");
-    let restore = |member: &Member| {
-        let data = member.data_dir();
-        let mut arguments = vec!["backup", "restore", &target.address];
-        arguments.extend(["--data-dir", path_str(&data), "--name", &member.name]);
-        arguments.extend(["--initial-cluster", &cluster]);
-        arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
-        run_ok(Path::new("."), &arguments);
-    };
-    restore(&members[2]);
+    let mut members = Cluster::temporary(3);
+    let command = ["backup", "restore", &target.address];
+    restore_member(&command, &members, 2);
     until_restorable(target, put(&source, 0).await.unwrap()).await;
-    members[..2].iter().for_each(restore);
-    members.iter_mut().for_each(Member::launch);
+    restore_member(&command, &members, 0);
+    restore_member(&command, &members, 1);
+    members.launch();
     assert_only_third_is_excluded(&members).await;
 }

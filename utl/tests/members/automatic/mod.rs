@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use quorate_backup::Moment;
 use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests::physical_compaction;
+use quorate_testkit::{Cluster, Member, assert_contains, requests, retry, wait_until};
 use tempfile::TempDir;
 
-use crate::backup::{run_failing, run_ok};
-use crate::cluster::{leader, start};
-use crate::support::Member;
+use crate::{restore_member, run_failing, run_ok};
 
 /// A backup target for one test: a local directory, or a bucket prefix on the S3 server that
 /// `ci/backup.sh` starts. That server stores objects as files.
@@ -59,70 +59,47 @@ fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn backed_up_to(target: &TestTarget, members: Vec<Member>) -> Vec<Member> {
-    let members = members.into_iter();
-    let flags = ["--backup-dir", &target.address];
-    members.map(|member| member.with(&flags)).collect()
+/// Makes `member` write its backups to `target`.
+fn backed_up_to(target: &TestTarget, member: Member) -> Member {
+    member.with_flag("--backup-dir", &target.address)
+}
+
+/// Starts a single member, and waits until its backup is restorable.
+fn start_member(target: &TestTarget) -> Member {
+    let member = backed_up_to(target, Member::single()).started();
+    member.wait_for_log(SNAPSHOT_UPLOADED);
+    member
+}
+
+fn verify(target: &TestTarget, flags: &[&str]) -> String {
+    let arguments = [&["backup", "verify", &target.address], flags].concat();
+    run_ok(".", &arguments)
+}
+
+fn put_request(number: usize) -> pb::PutRequest {
+    requests::put(&format!("key{}", number % KEYS), number.to_string())
 }
 
 async fn put(member: &Member, number: usize) -> Result<i64, tonic::Status> {
-    let request = pb::PutRequest {
-        key: format!("key{}", number % KEYS).into(),
-        value: number.to_string().into(),
-        ..pb::PutRequest::default()
-    };
-    let response = member.kv().await.put(request).await?.into_inner();
-    Ok(response.header.unwrap().revision)
-}
-
-async fn hash(member: &Member, revision: i64) -> u32 {
-    let mut maintenance = member.maintenance().await;
-    let hash = maintenance.hash_kv(pb::HashKvRequest { revision }).await;
-    hash.unwrap().into_inner().hash
+    let response = member.kv().put(put_request(number)).await?;
+    Ok(response.into_inner().header.unwrap().revision)
 }
 
 /// Returns the numbers that the test keys currently hold as values, in ascending order.
 async fn stored_numbers(member: &Member) -> Vec<usize> {
-    let request = pb::RangeRequest {
-        key: "key".into(),
-        range_end: "kez".into(),
-        ..pb::RangeRequest::default()
-    };
-    let found = member.kv().await.range(request).await.unwrap();
-    let values = found.into_inner().kvs.into_iter().map(|kv| kv.value);
+    let found = member.range(requests::range("key", "kez")).await;
+    let values = found.kvs.into_iter().map(|kv| kv.value);
     let number = |value: bytes::Bytes| std::str::from_utf8(&value).ok()?.parse().ok();
     let mut parsed: Vec<_> = values.map(|it| number(it).unwrap()).collect();
     parsed.sort_unstable();
     parsed
 }
 
-async fn until(description: &str, condition: impl Fn() -> bool) {
-    let mut ticks = tokio::time::interval(Duration::from_millis(100));
-    let polling = async {
-        while !condition() {
-            ticks.tick().await;
-        }
-    };
-    let result = tokio::time::timeout(Duration::from_secs(60), polling).await;
-    result.expect(description);
-}
-
 /// Deletes a member's data directory and restores it from the backup. Returns the command's stdout.
 fn restore(target: &TestTarget, member: &Member, extra_flags: &[&str]) -> String {
-    let data = member.data_dir();
-    let _ = std::fs::remove_dir_all(&data);
-    let cluster = format!("{}={}", member.name, member.peer_url);
-    let mut arguments = vec![
-        "backup",
-        "restore",
-        &target.address,
-        "--data-dir",
-        path_str(&data),
-    ];
-    arguments.extend(["--name", &member.name, "--initial-cluster", &cluster]);
-    arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
-    arguments.extend(extra_flags);
-    run_ok(Path::new("."), &arguments)
+    let _ = std::fs::remove_dir_all(&member.data_dir);
+    let command = [&["backup", "restore", &target.address], extra_flags].concat();
+    restore_member(&command, std::slice::from_ref(member), 0).0
 }
 
 /// Returns the objects in `target` whose names start with `prefix`, excluding unfinished uploads.
@@ -149,27 +126,19 @@ fn objects(target: &TestTarget, prefix: &str) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     let target = &TestTarget::new();
-    let mut members = backed_up_to(target, Member::cluster(1));
-    let mut member = members.remove(0);
-    member.start();
-    let mut kv = member.kv().await;
+    let mut member = backed_up_to(target, Member::single()).started();
+    let mut kv = member.kv();
     let writing = tokio::spawn(async move {
         let mut acknowledged = Vec::new();
         loop {
-            let number = acknowledged.len();
-            let request = pb::PutRequest {
-                key: format!("key{}", number % KEYS).into(),
-                value: number.to_string().into(),
-                ..pb::PutRequest::default()
-            };
-            match kv.put(request).await {
+            match kv.put(put_request(acknowledged.len())).await {
                 Ok(_) => acknowledged.push(Instant::now()),
                 Err(_) => return acknowledged,
             }
         }
     });
     member.wait_for_log(SNAPSHOT_UPLOADED);
-    until("every key was overwritten", || {
+    wait_until("every key was overwritten", async || {
         let newest = &faults::timelines(target)[0]["toRevision"];
         newest.as_u64() > Some(3 * KEYS as u64)
     })
@@ -177,7 +146,7 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     let killed = Instant::now();
     member.kill();
     let acknowledged = writing.await.unwrap();
-    std::fs::remove_dir_all(member.data_dir()).unwrap();
+    std::fs::remove_dir_all(&member.data_dir).unwrap();
 
     let output = restore(target, &member, &[]);
     member.start();
@@ -202,32 +171,23 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
 /// Returns the stopped member, the hash at revision 30, the last revision with its hash, and a time
 /// at which the revision was 41.
 async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), String) {
-    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
-    member.start();
-    member.wait_for_log(SNAPSHOT_UPLOADED);
+    let mut member = start_member(target);
     for number in 0..40 {
         put(&member, number).await.unwrap();
     }
-    let middle = hash(&member, 30).await;
-    assert!(member.terminate().success());
+    let middle = member.hash_kv(30).await;
+    member.terminate();
     let between = Moment::now().to_string();
 
     member.start();
-    let mut kv = member.kv().await;
-    let compaction = pb::CompactionRequest {
-        revision: 35,
-        physical: true,
-    };
-    kv.compact(compaction).await.unwrap();
-    let mut lease = member.lease().await;
-    let grant = pb::LeaseGrantRequest { ttl: 5000, id: 77 };
-    lease.lease_grant(grant).await.unwrap();
+    member.kv().compact(physical_compaction(35)).await.unwrap();
+    member.grant_lease(77).await;
     let mut last = 0;
     for number in 40..90 {
         last = put(&member, number).await.unwrap();
     }
-    let end = hash(&member, last).await;
-    assert!(member.terminate().success());
+    let end = member.hash_kv(last).await;
+    member.terminate();
     (member, middle, (last, end), between)
 }
 
@@ -240,30 +200,20 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
         1,
         "the backup continues after a restart without a new snapshot"
     );
-    let here = Path::new(".");
-    let verified = run_ok(here, &["backup", "verify", &target.address, "--all"]);
-    assert!(verified.contains("is valid"), "{verified}");
-    assert!(
-        verified.contains(&format!("revision {last} ")),
-        "{verified}"
-    );
-    assert!(
-        verified.contains(&format!("HashKV:   {end} ")),
-        "{verified}"
-    );
-    let listed = run_ok(here, &["backup", "list", &target.address, "-w", "json"]);
-    assert!(
-        listed.contains(&format!(r#""toRevision":{last}"#)),
-        "{listed}"
-    );
+    let verified = verify(target, &["--all"]);
+    assert_contains(&verified, "is valid");
+    assert_contains(&verified, &format!("revision {last} "));
+    assert_contains(&verified, &format!("HashKV:   {end} "));
+    let listed = run_ok(".", &["backup", "list", &target.address, "-w", "json"]);
+    assert_contains(&listed, &format!(r#""toRevision":{last}"#));
 
-    let database = member.data_dir().join("member/snap/db");
+    let database = member.data_dir.join("member/snap/db");
     let output = restore(target, &member, &["--revision", "30"]);
     assert!(
         output.starts_with("Restored revision 30 as of "),
         "{output}"
     );
-    let hashed = run_ok(here, &["hashkv", path_str(&database)]);
+    let hashed = run_ok(".", &["hashkv", path_str(&database)]);
     assert_eq!(hashed, format!("{middle}, 30, -1\n"));
     let output = restore(target, &member, &["--time", &between]);
     assert!(
@@ -273,15 +223,15 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
 
     restore(target, &member, &[]);
     member.start();
-    assert_eq!(hash(&member, last).await, end);
-    let mut lease = member.lease().await;
+    assert_eq!(member.hash_kv(last).await, end);
+    let mut lease = member.lease();
     let leases = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
     assert_eq!(leases.unwrap().into_inner().leases[0].id, 77);
     // The restored member has the same IDs as before but a new Raft log, which must not be mistaken
     // for a continuation of the old one.
     member.wait_for_log(SNAPSHOT_UPLOADED);
     let after = put(&member, 90).await.unwrap();
-    assert!(member.terminate().success());
+    member.terminate();
     let output = restore(target, &member, &[]);
     assert!(
         output.starts_with(&format!("Restored revision {after} ")),
@@ -292,10 +242,8 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
 #[tokio::test]
 async fn idle_restart_resumes_the_existing_backup() {
     let target = &TestTarget::new();
-    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
-    member.start();
-    member.wait_for_log(SNAPSHOT_UPLOADED);
-    assert!(member.terminate().success());
+    let mut member = start_member(target);
+    member.terminate();
     member.start();
     member.wait_for_log("resumed continuous backup");
 }
@@ -304,17 +252,11 @@ async fn idle_restart_resumes_the_existing_backup() {
 async fn corrupt_or_missing_objects_fail_the_restore_cleanly() {
     let target = &TestTarget::new();
     let (member, ..) = write_backup_history(target).await;
-    let data = member.data_dir().with_file_name("restored");
-    let here = Path::new(".");
+    let data = member.data_dir.with_file_name("restored");
     let restore_error = |extra_flags: &[&str]| {
-        let arguments = [
-            "backup",
-            "restore",
-            &target.address,
-            "--data-dir",
-            path_str(&data),
-        ];
-        let output = run_failing(here, &[&arguments, extra_flags].concat(), 1);
+        let command = ["backup", "restore", &target.address];
+        let arguments = [&command[..], &["--data-dir", path_str(&data)], extra_flags].concat();
+        let output = run_failing(".", &arguments, 1);
         assert!(!data.exists(), "{output}");
         output
     };
@@ -325,15 +267,13 @@ async fn corrupt_or_missing_objects_fail_the_restore_cleanly() {
     let original = std::fs::read(&segments[0]).unwrap();
     std::fs::write(&segments[0], &original[..original.len() / 2]).unwrap();
     let output = restore_error(&[]);
-    assert!(
-        output.contains(&name(&segments[0])) && output.contains("is damaged"),
-        "{output}"
-    );
+    assert_contains(&output, &name(&segments[0]));
+    assert_contains(&output, "is damaged");
     std::fs::remove_file(&segments[0]).unwrap();
     let output = restore_error(&[]);
-    assert!(
-        output.contains("is missing, so the later entries cannot be applied"),
-        "{output}"
+    assert_contains(
+        &output,
+        "is missing, so the later entries cannot be applied",
     );
     std::fs::write(&segments[0], &original).unwrap();
     assert!(restore_error(&["--revision", "1000"]).contains("which ends at revision"));
@@ -342,60 +282,41 @@ async fn corrupt_or_missing_objects_fail_the_restore_cleanly() {
     content[5000] ^= 1;
     std::fs::write(snapshot, content).unwrap();
     let output = restore_error(&[]);
-    assert!(
-        output.contains(&name(snapshot)) && output.contains("is damaged"),
-        "{output}"
-    );
+    assert_contains(&output, &name(snapshot));
+    assert_contains(&output, "is damaged");
     let empty = TempDir::new().unwrap();
-    let output = run_failing(here, &["backup", "list", path_str(empty.path())], 1);
-    assert!(output.contains("no backups found in"), "{output}");
+    let output = run_failing(".", &["backup", "list", path_str(empty.path())], 1);
+    assert_contains(&output, "no backups found in");
 }
 
 #[tokio::test]
 async fn new_leader_continues_the_backup() {
     let target = &TestTarget::new();
-    let mut members = backed_up_to(target, Member::cluster(3));
-    start(&mut members);
-    let first = leader(&members).await;
+    let mut members = Cluster::temporary(3)
+        .map(|member| backed_up_to(target, member))
+        .started();
+    let first = members.leader().await;
     members[first].wait_for_log(SNAPSHOT_UPLOADED);
     for number in 0..KEYS {
         put(&members[first], number).await.unwrap();
     }
-    until("the log follows", || !objects(target, "log-").is_empty()).await;
-    members[first].kill();
-    let members: Vec<_> = members
-        .into_iter()
-        .enumerate()
-        .filter(|(number, _)| *number != first)
-        .map(|(_, member)| member)
-        .collect();
+    let has_segment = async || !objects(target, "log-").is_empty();
+    wait_until("a segment is uploaded", has_segment).await;
+    members.remove(first).kill();
     let mut last = 0;
-    let mut number = KEYS;
-    while number < 2 * KEYS {
-        // There may be no leader yet.
-        if let Ok(revision) = put(&members[0], number).await {
-            (last, number) = (revision, number + 1);
-        }
+    for number in KEYS..2 * KEYS {
+        let write = async || put(&members[0], number).await.ok();
+        last = retry::wait_for("there is a leader", write).await;
     }
-    let status = members[0]
-        .maintenance()
-        .await
-        .status(pb::StatusRequest {})
-        .await;
-    let status = status.unwrap().into_inner();
+    let status = members[0].status().await;
     let new_leader = usize::from(status.header.unwrap().member_id != status.leader);
     members[new_leader].wait_for_log("resumed continuous backup");
     let end = format!(r#""toRevision":{last}"#);
     let list = ["backup", "list", &target.address, "-w", "json"];
-    until("all is backed up", || {
-        run_ok(Path::new("."), &list).contains(&end)
-    })
-    .await;
-    let verified = run_ok(Path::new("."), &["backup", "verify", &target.address]);
-    assert!(
-        verified.contains(&format!("revision {last} ")),
-        "{verified}"
-    );
+    let is_complete = async || run_ok(".", &list).contains(&end);
+    wait_until("every write is backed up", is_complete).await;
+    let verified = verify(target, &[]);
+    assert_contains(&verified, &format!("revision {last} "));
     assert_eq!(
         objects(target, "image-").len(),
         1,
@@ -407,9 +328,8 @@ async fn new_leader_continues_the_backup() {
 async fn unwritable_target_is_logged_and_does_not_block_writes() {
     let target = &TestTarget::new();
     let _ = std::fs::remove_dir(&target.root);
-    std::fs::write(&target.root, "a file is no folder").unwrap();
-    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
-    member.start();
+    std::fs::write(&target.root, "not a directory").unwrap();
+    let mut member = backed_up_to(target, Member::single()).started();
     member.wait_for_log("cannot write to the backup target; retrying");
     for number in 0..KEYS {
         put(&member, number).await.unwrap();
@@ -417,7 +337,7 @@ async fn unwritable_target_is_logged_and_does_not_block_writes() {
     std::fs::remove_file(&target.root).unwrap();
     member.wait_for_log(SNAPSHOT_UPLOADED);
     member.wait_for_log("backup uploads are succeeding again");
-    assert!(member.terminate().success());
-    let verified = run_ok(Path::new("."), &["backup", "verify", &target.address]);
-    assert!(verified.contains("50 keys"), "{verified}");
+    member.terminate();
+    let verified = verify(target, &[]);
+    assert_contains(&verified, "50 keys");
 }

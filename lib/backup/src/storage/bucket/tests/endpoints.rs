@@ -1,8 +1,8 @@
 //! Tests of S3 endpoint selection, addressing styles and HTTP proxies.
 
 use quorate_net::tls::{ServerTls, TlsInfo};
+use quorate_testkit::CertificateAuthority;
 
-use super::authority::Authority;
 use super::mock::Fault::{Close, Error};
 use super::mock::Operation::{Connect, Get, List};
 use super::*;
@@ -115,8 +115,8 @@ async fn no_proxy_bypasses_the_proxy() {
 
 /// Returns a bucket at `https://localhost:1` behind a mock proxy. Inside the proxy's CONNECT
 /// tunnels, the mock presents a TLS certificate for `host`.
-async fn tunneled(host: &str) -> (Mock, Bucket, Authority) {
-    let (mock, ca) = (Mock::start().await, Authority::new());
+async fn tunneled(host: &str) -> (Mock, Bucket, CertificateAuthority) {
+    let (mock, ca) = (Mock::start().await, CertificateAuthority::new());
     ca.issue("s3", "s3", &[host]);
     let tls = ServerTls::new(&TlsInfo {
         cert_file: ca.path("s3.pem"),
@@ -126,7 +126,7 @@ async fn tunneled(host: &str) -> (Mock, Bucket, Authority) {
     mock.state().tls = Some(tls.unwrap());
     let bucket = open_with_keys(&[
         ("AWS_ENDPOINT_URL", "https://localhost:1"),
-        ("AWS_CA_BUNDLE", &ca.certificate()),
+        ("AWS_CA_BUNDLE", &ca.ca_file()),
         ("HTTPS_PROXY", &mock.url.replace("//", "//user:p@ss:word@")),
     ]);
     (mock, bucket, ca)

@@ -1,8 +1,5 @@
 //! Tests of the S3 client. They connect only to [`Mock`], on the loopback interface.
 
-#[path = "../../../../../../server/tests/members/authority.rs"]
-#[expect(dead_code, reason = "some helpers are used only by the server's tests")]
-mod authority;
 mod endpoints;
 mod faults;
 mod mock;
