@@ -1,6 +1,6 @@
 //! Workspace-wide checks of crate dependencies, build profiles and file lengths.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 fn root() -> PathBuf {
@@ -20,124 +20,63 @@ fn root() -> PathBuf {
 /// disk and configuration code.
 #[test]
 fn dependencies_point_down() {
-    let allowed: &[(&str, &[&str])] = &[
-        ("quorate-proto", &[]),
-        ("quorate-core", &["quorate-proto"]),
-        ("quorate-etcd-cli", &[]),
-        ("quorate-daemon", &[]),
-        ("quorate-backup", &["quorate-net", "quorate-proto"]),
-        (
-            "quorate-proxy",
-            &[
-                "quorate-daemon",
-                "quorate-etcd-cli",
-                "quorate-net",
-                "quorate-proto",
-            ],
-        ),
-        ("quorate-net", &["quorate-core", "quorate-proto"]),
-        (
-            "quorate-server",
-            &[
-                "quorate-proxy",
-                "quorate-backup",
-                "quorate-daemon",
-                "quorate-etcd-cli",
-                "quorate-net",
-                "quorate-core",
-                "quorate-proto",
-            ],
-        ),
-        (
-            "quorate-ctl",
-            &["quorate-etcd-cli", "quorate-net", "quorate-proto"],
-        ),
-        (
-            "quorate-utl",
-            &[
-                "quorate-backup",
-                "quorate-etcd-cli",
-                "quorate-server",
-                "quorate-net",
-                "quorate-core",
-                "quorate-proto",
-            ],
-        ),
-        ("quorate-sim", &["quorate-core", "quorate-proto"]),
-        ("quorate-mutants", &[]),
-        ("quorate-release", &[]),
-        (
-            "quorate-sim-clients",
-            &[
-                "quorate-sim",
-                "quorate-net",
-                "quorate-core",
-                "quorate-proto",
-            ],
-        ),
-        (
-            "quorate-sim-real",
-            &[
-                "quorate-sim-clients",
-                "quorate-sim",
-                "quorate-net",
-                "quorate-core",
-                "quorate-proto",
-            ],
-        ),
-        (
-            "quorate-sim-shell",
-            &[
-                "quorate-sim-clients",
-                "quorate-sim",
-                "quorate-server",
-                "quorate-net",
-                "quorate-core",
-                "quorate-proto",
-            ],
-        ),
-        (
-            "quorate-bench",
-            &[
-                "quorate-net",
-                "quorate-sim-real",
-                "quorate-sim",
-                "quorate-core",
-                "quorate-proto",
-            ],
-        ),
-    ];
+    // Each crate, without the prefix `quorate-`, and the crates that it may depend on.
+    let allowed = BTreeMap::from([
+        ("proto", ""),
+        ("core", "proto"),
+        ("net", "core proto"),
+        ("testkit", "net core proto"),
+        ("etcd-cli", ""),
+        ("daemon", ""),
+        ("backup", "net proto"),
+        ("proxy", "daemon etcd-cli net proto"),
+        ("server", "proxy backup daemon etcd-cli net core proto"),
+        ("ctl", "etcd-cli net proto"),
+        ("utl", "server backup etcd-cli net core proto"),
+        ("release", ""),
+        ("sim", "core proto"),
+        ("mutants", ""),
+        ("sim-clients", "sim net core proto"),
+        ("sim-real", "sim-clients sim testkit net core proto"),
+        ("sim-shell", "sim-clients sim server net core proto"),
+        ("bench", "sim-real sim-clients sim testkit net core proto"),
+    ]);
     let packages = packages();
-    let members: BTreeSet<_> = packages
-        .iter()
-        .map(|package| package.name.to_string())
-        .collect();
-    assert_eq!(
-        members,
-        allowed
-            .iter()
-            .map(|(name, _)| (*name).to_string())
-            .collect(),
-        "every crate must be listed in this test"
-    );
+    assert_eq!(packages.len(), allowed.len(), "list every crate here");
     for package in &packages {
-        let (_, may_use) = allowed
-            .iter()
-            .find(|(name, _)| package.name == *name)
-            .unwrap();
-        for dependency in package
-            .dependencies
-            .iter()
-            .filter(|dependency| members.contains(&dependency.name))
-        {
-            let is_dev_dependency = dependency.kind == cargo_metadata::DependencyKind::Development;
-            assert!(
-                is_dev_dependency || may_use.contains(&dependency.name.as_str()),
-                "{} must not depend on {}",
-                package.name,
-                dependency.name
-            );
+        let may_use = allowed[package.name.trim_start_matches("quorate-")];
+        for dependency in &package.dependencies {
+            if let Some(name) = dependency.name.strip_prefix("quorate-")
+                && dependency.kind != cargo_metadata::DependencyKind::Development
+            {
+                let is_allowed = may_use.split(' ').any(|it| it == name);
+                assert!(is_allowed, "{} must not depend on {name}", package.name);
+            }
         }
+    }
+}
+
+/// Each top-level directory is one layer, so their imports form no cycle, even in tests.
+#[test]
+fn top_level_directories_do_not_import_each_other() {
+    let top_level = |path: &Path| {
+        let mut parts = path.strip_prefix(root()).unwrap().iter();
+        parts.next().unwrap().to_owned()
+    };
+    let mut imports = BTreeSet::new();
+    for package in packages() {
+        let from = top_level(package.manifest_path.as_ref());
+        let paths = package.dependencies.into_iter().filter_map(|it| it.path);
+        imports.extend(paths.map(|path| (from.clone(), top_level(path.as_ref()))));
+    }
+    imports.retain(|(from, to)| from != to);
+    assert!(imports.contains(&("server".into(), "testkit".into())));
+    // Peel off the lowest layer until nothing is left. Imports that remain lead into a cycle.
+    while !imports.is_empty() {
+        let importers: BTreeSet<_> = imports.iter().map(|(from, _)| from.clone()).collect();
+        let before = imports.len();
+        imports.retain(|(_, to)| importers.contains(to));
+        assert!(imports.len() < before, "import cycle in {imports:?}");
     }
 }
 
