@@ -140,7 +140,7 @@ for kind in ext4 tmpfs overlayfs; do
         echo "skipped: $kind cannot be mounted here: $(head -1 "$scratch/log")"
         continue
     fi
-    TMPDIR=$scratch/$kind "$unit_tests" --quiet disk:: driver:: services::image::
+    TMPDIR=$scratch/$kind "$unit_tests" --quiet disk:: driver:: services::snapshot_writer::
     TMPDIR=$scratch/$kind "$member_tests" --quiet directories:: slow_readers::
 done
 echo "directories that are mount points"
