@@ -22,6 +22,7 @@ mod output;
 mod progress;
 mod recover;
 mod restore;
+mod runtime;
 mod sizing;
 mod skip_entry;
 mod status;
@@ -187,12 +188,6 @@ fn version(_: &Arguments) -> Result<(), Failure> {
         "etcdutl version: {ETCD_VERSION}\nAPI version: 3.7\n"
     ));
     Ok(())
-}
-
-/// Creates the single-threaded runtime of the commands that use the network.
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().map_err(Failure::general)
 }
 
 fn main() -> ExitCode {

@@ -74,7 +74,7 @@ struct BackendPool {
 /// Runs the gateway until the process is terminated.
 pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     log::to_stderr(LogLevel::Info, arguments)?;
-    let runtime = crate::runtime()?;
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
     let listen = values.text("listen-addr");
     let found = runtime.block_on(discovery::endpoints(values))?;
     let endpoints: Vec<_> = found.iter().map(|endpoint| address(endpoint)).collect();

@@ -94,7 +94,3 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
         },
     })
 }
-
-fn runtime() -> Result<tokio::runtime::Runtime, String> {
-    tokio::runtime::Runtime::new().map_err(|error| error.to_string())
-}

@@ -11,14 +11,11 @@ use std::os::unix::net::UnixStream;
 use crate::log::lines;
 use crate::sys;
 
-/// Small, because rlimits count stacks.
-const STACK_BYTES: usize = 256 << 10;
-
 /// Starts the reporting thread, and installs the `SIGBUS` handler for the whole process.
 pub(crate) fn install_handler() -> io::Result<()> {
     let (sender, receiver) = UnixStream::pair()?;
     let thread = std::thread::Builder::new().name("sigbus".to_owned());
-    thread.stack_size(STACK_BYTES).spawn(|| report(receiver))?;
+    thread.spawn(|| report(receiver))?;
     sys::report_bus_errors_to(sender);
     Ok(())
 }

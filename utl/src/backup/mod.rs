@@ -160,5 +160,5 @@ fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
 
 /// Runs an async command to completion on a single-threaded runtime.
 fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    crate::runtime()?.block_on(command)
+    crate::runtime::new()?.block_on(command)
 }

@@ -63,7 +63,7 @@ impl Prober {
         } else {
             Security::default()
         };
-        let runtime = crate::runtime()?;
+        let runtime = crate::runtime::new()?;
         Ok(Self { security, runtime })
     }
 

@@ -81,7 +81,7 @@ pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String
         LogLevel::Info
     };
     log::to_stderr(level, arguments)?;
-    let runtime = crate::runtime()?;
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| error.to_string())?;
     runtime.block_on(serve(values, arguments))
 }
 
